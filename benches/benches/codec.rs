@@ -1,10 +1,10 @@
-//! What it costs to put a batch of routes into bytes and to read it again,
-//! beside a layout written by hand.
+//! Benchmarks encoding, zero-copy access and decoding of a Raft batch of `AddRoute` commands: the
+//! rkyv wire format against a minimal hand-written codec.
 //!
 //! `cargo bench -p quorate-benches --bench codec`
 
-#![allow(clippy::print_stdout, reason = "the summary is what this is run for")]
-#![allow(clippy::unwrap_used, reason = "the bench makes its own valid input")]
+#![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![allow(clippy::unwrap_used, reason = "the benchmark generates valid input")]
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -22,12 +22,13 @@ use rkyv::util::AlignedVec;
 const ROUTES: usize = 1_024;
 
 fn main() {
-    let batch = routes();
-    let sealed = wire::encode_batch(&batch);
-    let by_hand = hand_codec::encode(&batch);
-    assert_eq!(hand_codec::decode(&by_hand).unwrap(), batch);
+    let batch = route_batch();
+    let rkyv_frame = wire::encode_batch(&batch);
+    let hand_encoded = hand_codec::encode(&batch);
+    assert_eq!(hand_codec::decode(&hand_encoded).unwrap(), batch);
+    // rkyv reads in place, so it needs the archive aligned and without the frame header.
     let mut aligned = AlignedVec::<16>::new();
-    aligned.extend_from_slice(&sealed[HEADER_BYTES..]);
+    aligned.extend_from_slice(&rkyv_frame[HEADER_BYTES..]);
 
     let mut criterion = Criterion::default()
         .sample_size(30)
@@ -39,12 +40,12 @@ fn main() {
     group.bench_function("encode/hand", |b| {
         b.iter(|| hand_codec::encode(black_box(&batch)));
     });
-    group.bench_function("encode/rkyv, sealed", |b| {
+    group.bench_function("encode/rkyv, framed", |b| {
         b.iter(|| wire::encode_batch(black_box(&batch)));
     });
     group.bench_function("view/hand", |b| {
         b.iter(|| {
-            hand_codec::visit(black_box(&by_hand), |filter| {
+            hand_codec::visit(black_box(&hand_encoded), |filter| {
                 black_box(filter);
             })
         });
@@ -53,22 +54,22 @@ fn main() {
         b.iter(|| rkyv::access::<ArchivedBatch, Error>(black_box(&aligned)).is_ok());
     });
     group.bench_function("decode/hand", |b| {
-        b.iter(|| hand_codec::decode(black_box(&by_hand)));
+        b.iter(|| hand_codec::decode(black_box(&hand_encoded)));
     });
-    group.bench_function("decode/rkyv, sealed", |b| {
-        b.iter(|| wire::decode_batch(black_box(&sealed)));
+    group.bench_function("decode/rkyv, framed", |b| {
+        b.iter(|| wire::decode_batch(black_box(&rkyv_frame)));
     });
     group.finish();
     println!(
-        "{ROUTES} routes: {} bytes sealed, {} bytes by hand",
-        sealed.len(),
-        by_hand.len()
+        "{ROUTES} routes: {} bytes with rkyv, {} bytes with the hand-written codec",
+        rkyv_frame.len(),
+        hand_encoded.len()
     );
 }
 
-fn routes() -> Batch {
-    let command = |number| Command::AddRoute {
-        filter: TopicFilter::new(format!("plant/{}/line/{number}/+", number % 7)).unwrap(),
+fn route_batch() -> Batch {
+    let command = |index| Command::AddRoute {
+        filter: TopicFilter::new(format!("plant/{}/line/{index}/+", index % 7)).unwrap(),
     };
     Batch {
         time: Timestamp::new(1_790_000_000_000),

@@ -1,8 +1,9 @@
-//! The filter index against a plain trie: memory, cold and hot matches.
+//! Benchmarks the topic filter index against a naive trie: memory, insertion time and match time.
+//! Cold matches cycle through many topics; hot matches repeat one.
 //!
 //! `cargo bench -p quorate-benches --bench filter_index`
 
-#![allow(clippy::print_stdout, reason = "the summary is what this is run for")]
+#![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -17,9 +18,9 @@ use quorate_model::topic::index::{FilterIndex, MatchCache};
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const FILTERS: usize = 1_000_000;
-/// With all they lead to, far more than any processor's cache.
+/// Enough topics that the data they touch far exceeds any CPU cache.
 const COLD_TOPICS: usize = 400_000;
-/// Subscribers, as small as they get: one number.
+/// Stands in for the subscribers of a filter; kept small so that the index's own memory dominates.
 type Value = u64;
 
 fn main() {
@@ -28,60 +29,61 @@ fn main() {
     let topics = mix.topics(&filters, COLD_TOPICS);
 
     let (baseline, baseline_cost) =
-        build(&filters, BaselineTrie::default(), |trie, text, value| {
-            trie.insert(text, value);
+        build(&filters, BaselineTrie::default(), |trie, filter, value| {
+            trie.insert(filter, value);
         });
-    let (index, index_cost) = build(&filters, FilterIndex::new(1), |index, text, value| {
-        index.insert(text, value);
+    let (index, index_cost) = build(&filters, FilterIndex::new(1), |index, filter, value| {
+        index.insert(filter, value);
     });
-    let mean_matches = check_equal(&baseline, &index, &topics);
+    let mean_matches = assert_same_matches(&baseline, &index, &topics);
 
     let mut criterion = Criterion::default()
         .sample_size(20)
         .warm_up_time(Duration::from_secs(1))
         .measurement_time(Duration::from_secs(4))
         .configure_from_args();
-    let mut bench = |name: &str, topics: &[String], run: &mut dyn FnMut(&str) -> Value| {
-        measure(&mut criterion, name, topics, run)
+    let mut bench = |name: &str, topics: &[String], match_topic: &mut dyn FnMut(&str) -> Value| {
+        measure(&mut criterion, name, topics, match_topic)
     };
-    let plain = |topic: &str| {
+    let match_baseline = |topic: &str| {
         let mut sum = 0;
         baseline.for_each_match(topic, &mut |value| sum += value);
         sum
     };
-    let uncached = |topic: &str| {
+    let match_uncached = |topic: &str| {
         let mut sum = 0;
         index.for_each_match(topic, |value| sum += value);
         sum
     };
     let mut cache = MatchCache::<Value>::new(1_024);
-    let mut cached = |topic: &str| cache.matches(&index, topic).iter().sum();
+    let mut match_cached = |topic: &str| cache.matches(&index, topic).iter().sum();
 
-    let hot = &topics[..1];
+    let hot_topics = &topics[..1];
     let rows = [
-        Row::new("bytes a filter", baseline_cost.bytes, index_cost.bytes),
+        Row::new("bytes per filter", baseline_cost.bytes, index_cost.bytes),
         Row::new("insert, ns", baseline_cost.ns, index_cost.ns),
         Row::new(
             "cold match, ns",
-            bench("cold/baseline", &topics, &mut { plain }),
-            bench("cold/index", &topics, &mut { uncached }),
+            bench("cold/baseline", &topics, &mut { match_baseline }),
+            bench("cold/index", &topics, &mut { match_uncached }),
         ),
         Row::new(
             "cold match through the cache, ns",
-            bench("cold-cached/baseline", &topics, &mut { plain }),
-            bench("cold-cached/index", &topics, &mut cached),
+            bench("cold-cached/baseline", &topics, &mut { match_baseline }),
+            bench("cold-cached/index", &topics, &mut match_cached),
         ),
         Row::new(
             "hot match, ns",
-            bench("hot/baseline", hot, &mut { plain }),
-            bench("hot/index", hot, &mut cached),
+            bench("hot/baseline", hot_topics, &mut { match_baseline }),
+            bench("hot/index", hot_topics, &mut match_cached),
         ),
     ];
-    println!("\n{FILTERS} filters of 4 levels, {mean_matches:.1} matches a topic");
+    println!("\n{FILTERS} filters of 4 levels, {mean_matches:.1} matches per topic");
     println!("{:<34}{:>10}{:>10}{:>8}", "", "baseline", "index", "ratio");
     rows.iter().for_each(Row::print);
 }
 
+/// One line of the summary table.
 struct Row {
     name: &'static str,
     baseline: f64,
@@ -108,25 +110,30 @@ impl Row {
     }
 }
 
-/// What one filter costs.
-struct Cost {
+/// Mean memory and insertion time per filter.
+struct InsertCost {
     bytes: f64,
     ns: f64,
 }
 
-fn build<T>(filters: &[String], mut target: T, insert: impl Fn(&mut T, &str, Value)) -> (T, Cost) {
+fn build<T>(
+    filters: &[String],
+    mut target: T,
+    insert: impl Fn(&mut T, &str, Value),
+) -> (T, InsertCost) {
     let bytes_before = CountingAllocator::live_bytes();
     let start = Instant::now();
-    for (number, filter) in filters.iter().enumerate() {
-        insert(&mut target, filter, number as Value);
+    for (id, filter) in filters.iter().enumerate() {
+        insert(&mut target, filter, id as Value);
     }
     let ns = start.elapsed().as_nanos() as f64 / filters.len() as f64;
     let bytes = (CountingAllocator::live_bytes() - bytes_before) as f64 / filters.len() as f64;
-    (target, Cost { bytes, ns })
+    (target, InsertCost { bytes, ns })
 }
 
-/// Fast and wrong would be no result. Returns the mean number of matches.
-fn check_equal(
+/// Asserts that the index and the baseline return the same matches for every topic. Returns the
+/// mean number of matches per topic.
+fn assert_same_matches(
     baseline: &BaselineTrie<Value>,
     index: &FilterIndex<Value>,
     topics: &[String],
@@ -135,30 +142,30 @@ fn check_equal(
     for topic in topics {
         let mut expected = Vec::new();
         baseline.for_each_match(topic, &mut |value| expected.push(*value));
-        let mut found = Vec::new();
-        index.for_each_match(topic, |value| found.push(*value));
+        let mut actual = Vec::new();
+        index.for_each_match(topic, |value| actual.push(*value));
         expected.sort_unstable();
-        found.sort_unstable();
-        assert_eq!(found, expected, "{topic}");
-        matches += found.len();
+        actual.sort_unstable();
+        assert_eq!(actual, expected, "{topic}");
+        matches += actual.len();
     }
     matches as f64 / topics.len() as f64
 }
 
-/// The median time of one match, going round the topics.
+/// Returns the median time per match in nanoseconds, cycling through `topics`.
 fn measure(
     criterion: &mut Criterion,
     name: &str,
     topics: &[String],
-    run: &mut dyn FnMut(&str) -> Value,
+    match_topic: &mut dyn FnMut(&str) -> Value,
 ) -> f64 {
-    let mut round = topics.iter().cycle();
+    let mut topic_cycle = topics.iter().cycle();
     let mut samples = Vec::new();
     criterion.bench_function(name, |bencher| {
         bencher.iter_custom(|iterations| {
             let start = Instant::now();
-            for topic in round.by_ref().take(iterations as usize) {
-                black_box(run(black_box(topic)));
+            for topic in topic_cycle.by_ref().take(iterations as usize) {
+                black_box(match_topic(black_box(topic)));
             }
             let elapsed = start.elapsed();
             samples.push(elapsed.as_nanos() as f64 / iterations as f64);

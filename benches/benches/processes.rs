@@ -1,9 +1,9 @@
-//! Committed operations a second through three processes that speak QUIC with
-//! mutual TLS on loopback, beside three cores in one process, in the same run: each
-//! on sled with real syncs, on the same disk and the same processors.
+//! Compares the commit throughput of three cores (Raft members) in separate processes, connected by
+//! QUIC with mutual TLS on loopback, with that of three cores in one process. Both clusters use
+//! sled with real fsyncs and share the same disk and CPUs.
 //!
-//! The processes are this program, started again; they take orders from standard
-//! input, a line each, and end with it.
+//! The benchmark spawns its own executable for each child process. A child reads one command per
+//! line from stdin, prints `done` after each, and exits when stdin closes.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
@@ -18,7 +18,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use callers::{BenchCore, NODES, form, node_name, run_callers, run_share, start_core, start_cores};
+use callers::{
+    BenchCore, NODES, form_cluster, node_name, run_callers, run_core_callers, start_core,
+    start_cores,
+};
 use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
@@ -31,71 +34,74 @@ use tokio::runtime::Runtime;
 
 const CLUSTER: ClusterId = ClusterId::new(1);
 const ROUNDS: usize = 5;
-/// Callers, and the operations of a round.
+/// Pairs of (concurrent callers, operations per round).
 const LOADS: [(usize, usize); 3] = [(1, 1_000), (64, 40_000), (1_024, 200_000)];
 const SOCKET_BUFFER_BYTES: usize = 8 << 20;
 
-/// One of the processes, as its parent sees it.
-struct Member {
+/// The parent's handle to a child process.
+struct ChildProcess {
     process: Child,
-    orders: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    stdin: ChildStdin,
+    stdout: Lines<BufReader<ChildStdout>>,
 }
 
-impl Member {
-    fn start(id: u64, folder: &Path) -> Self {
+impl ChildProcess {
+    fn spawn(id: u64, dir: &Path) -> Self {
         let mut process = Command::new(std::env::current_exe().unwrap())
-            .args([Path::new("member"), Path::new(&id.to_string()), folder])
+            .args([Path::new("member"), Path::new(&id.to_string()), dir])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         Self {
-            orders: process.stdin.take().unwrap(),
-            answers: BufReader::new(process.stdout.take().unwrap()).lines(),
+            stdin: process.stdin.take().unwrap(),
+            stdout: BufReader::new(process.stdout.take().unwrap()).lines(),
             process,
         }
     }
 
-    fn order(&mut self, line: &str) {
-        writeln!(self.orders, "{line}").unwrap();
+    fn send_command(&mut self, line: &str) {
+        writeln!(self.stdin, "{line}").unwrap();
     }
 
-    fn answer(&mut self) -> String {
-        self.answers.next().expect("the process has ended").unwrap()
+    fn read_line(&mut self) -> String {
+        self.stdout
+            .next()
+            .expect("the child process exited unexpectedly")
+            .unwrap()
     }
 
-    fn end(self) {
+    fn stop(self) {
         let Self {
             mut process,
-            orders,
-            answers: _,
+            stdin,
+            stdout: _,
         } = self;
-        drop(orders);
+        drop(stdin);
         assert!(process.wait().unwrap().success());
     }
 }
 
-fn start_members(folder: &Path) -> Vec<Member> {
-    let authority = CertificateAuthority::make(CLUSTER, 1, now()).unwrap();
-    let mut members: Vec<Member> = NODES
+fn start_children(dir: &Path) -> Vec<ChildProcess> {
+    let ca = CertificateAuthority::generate(CLUSTER, 1, now()).unwrap();
+    let mut children: Vec<ChildProcess> = NODES
         .map(|id| {
-            let folder = folder.join(format!("process{id}"));
-            write_credentials(id, &authority, &folder);
-            Member::start(id, &folder)
+            let dir = dir.join(format!("process{id}"));
+            write_credentials(id, &ca, &dir);
+            ChildProcess::spawn(id, &dir)
         })
         .into();
-    let addresses: Vec<String> = members.iter_mut().map(Member::answer).collect();
-    for member in &mut members {
-        member.order(&format!("peers {}", addresses.join(" ")));
-        assert_eq!(member.answer(), "done");
+    let addresses: Vec<String> = children.iter_mut().map(ChildProcess::read_line).collect();
+    for child in &mut children {
+        child.send_command(&format!("peers {}", addresses.join(" ")));
+        assert_eq!(child.read_line(), "done");
     }
-    members[0].order("form");
-    assert_eq!(members[0].answer(), "done");
-    members
+    children[0].send_command("form");
+    assert_eq!(children[0].read_line(), "done");
+    children
 }
 
-fn write_credentials(id: u64, authority: &CertificateAuthority, folder: &Path) {
+fn write_credentials(id: u64, ca: &CertificateAuthority, dir: &Path) {
     let key = NodeKey::generate().unwrap();
     let node = NodeId::new(id);
     let identity = PeerIdentity {
@@ -105,24 +111,24 @@ fn write_credentials(id: u64, authority: &CertificateAuthority, folder: &Path) {
             node,
         },
     };
-    let certificate = authority.issue(&identity, &key.public(), now()).unwrap();
-    std::fs::create_dir_all(folder).unwrap();
-    std::fs::write(folder.join("key"), key.bytes()).unwrap();
-    std::fs::write(folder.join("certificate"), &certificate).unwrap();
-    std::fs::write(folder.join("authority"), authority.certificate()).unwrap();
+    let certificate = ca.issue(&identity, &key.public(), now()).unwrap();
+    std::fs::create_dir_all(dir).unwrap();
+    std::fs::write(dir.join("key"), key.bytes()).unwrap();
+    std::fs::write(dir.join("certificate"), &certificate).unwrap();
+    std::fs::write(dir.join("authority"), ca.certificate()).unwrap();
 }
 
 fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    Timestamp::new(u64::try_from(since.unwrap().as_millis()).unwrap())
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    Timestamp::new(u64::try_from(since_epoch.unwrap().as_millis()).unwrap())
 }
 
-/// Hands what comes for the Raft group to the core, once there is one.
-struct Reception {
+/// Passes incoming Raft RPCs to the core. Responds with an empty body until the core has started.
+struct RaftHandler {
     core: Arc<OnceLock<BenchCore>>,
 }
 
-impl Serve for Reception {
+impl Serve for RaftHandler {
     fn serve(&self, caller: Caller, _: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         let core = Arc::clone(&self.core);
         Box::pin(async move {
@@ -134,7 +140,7 @@ impl Serve for Reception {
     }
 }
 
-/// One of the processes, as it sees itself.
+/// The core and transport that run inside a child process.
 struct Worker {
     id: u64,
     core: BenchCore,
@@ -143,63 +149,73 @@ struct Worker {
 }
 
 impl Worker {
-    async fn start(id: u64, folder: &Path, socket: UdpSocket) -> Self {
+    async fn start(id: u64, dir: &Path, socket: UdpSocket) -> Self {
         let core = Arc::<OnceLock<BenchCore>>::default();
         let directory = Arc::<PeerDirectory>::default();
-        let reception = Reception {
+        let handler = RaftHandler {
             core: Arc::clone(&core),
         };
-        let transport = start_transport(id, folder, socket, &directory, reception);
+        let transport = start_transport(id, dir, socket, &directory, handler);
         let link = transport.link(Service::Raft);
-        let started = start_core(id, &folder.join("store"), link).await;
-        let _ = core.set(started.clone());
+        let started_core = start_core(id, &dir.join("store"), link).await;
+        let _ = core.set(started_core.clone());
         Self {
             id,
-            core: started,
+            core: started_core,
             transport,
             directory,
         }
     }
 
-    async fn obey(&self, order: &str) {
-        let words: Vec<&str> = order.split_whitespace().collect();
+    /// Executes one command from the parent: `peers ADDRESS...`, `form` or `run CALLERS
+    /// OPERATIONS`.
+    async fn execute(&self, command: &str) {
+        let words: Vec<&str> = command.split_whitespace().collect();
         match words[..] {
             ["peers", ref addresses @ ..] => {
                 for (id, address) in NODES.into_iter().zip(addresses) {
                     let addresses = vec![(*address).to_owned()];
-                    let life = Incarnation::new(1);
-                    self.directory
-                        .set_member(NodeId::new(id), node_name(id), addresses, life);
+                    let incarnation = Incarnation::new(1);
+                    self.directory.set_member(
+                        NodeId::new(id),
+                        node_name(id),
+                        addresses,
+                        incarnation,
+                    );
                 }
             }
-            ["form"] => form(&self.core).await,
+            ["form"] => form_cluster(&self.core).await,
             ["run", callers, operations] => {
                 let (callers, operations) = (callers.parse().unwrap(), operations.parse().unwrap());
-                let place = usize::try_from(self.id - 1).unwrap();
-                run_share(&self.core, place, callers, operations).await;
+                let core_index = usize::try_from(self.id - 1).unwrap();
+                run_core_callers(&self.core, core_index, callers, operations).await;
             }
-            _ => panic!("{order} is no order"),
+            _ => panic!("unknown command: {command}"),
         }
     }
 }
 
 fn start_transport(
     id: u64,
-    folder: &Path,
+    dir: &Path,
     socket: UdpSocket,
     directory: &Arc<PeerDirectory>,
-    reception: Reception,
+    handler: RaftHandler,
 ) -> Transport {
-    let read = |name| std::fs::read(folder.join(name)).unwrap();
+    let read = |name| std::fs::read(dir.join(name)).unwrap();
     let key = rustls_pki_types::PrivatePkcs8KeyDer::from(read("key"));
     let credentials = Credentials::new(
         vec![read("certificate").into()],
         key.into(),
         vec![read("authority").into()],
     );
-    let buffers = socket2::SockRef::from(&socket);
-    buffers.set_recv_buffer_size(SOCKET_BUFFER_BYTES).unwrap();
-    buffers.set_send_buffer_size(SOCKET_BUFFER_BYTES).unwrap();
+    let socket_ref = socket2::SockRef::from(&socket);
+    socket_ref
+        .set_recv_buffer_size(SOCKET_BUFFER_BYTES)
+        .unwrap();
+    socket_ref
+        .set_send_buffer_size(SOCKET_BUFFER_BYTES)
+        .unwrap();
     let address = socket.local_addr().unwrap().to_string();
     let environment = Environment::system(id);
     let parts = TransportParts {
@@ -218,19 +234,20 @@ fn start_transport(
             version: String::from("bench"),
         },
         directory: Arc::clone(directory),
-        serve: Arc::new(reception),
+        handler: Arc::new(handler),
         refusals: Arc::default(),
     };
     Transport::start(parts).unwrap()
 }
 
-fn be_a_member(id: u64, folder: &Path) {
-    let runtime = runtime();
+/// Entry point of a child process: prints its UDP address, then executes commands from stdin.
+fn child_main(id: u64, dir: &Path) {
+    let runtime = new_runtime();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     println!("{}", socket.local_addr().unwrap());
-    let worker = runtime.block_on(Worker::start(id, folder, socket));
-    for order in std::io::stdin().lock().lines() {
-        runtime.block_on(worker.obey(&order.unwrap()));
+    let worker = runtime.block_on(Worker::start(id, dir, socket));
+    for command in std::io::stdin().lock().lines() {
+        runtime.block_on(worker.execute(&command.unwrap()));
         println!("done");
     }
     runtime.block_on(async {
@@ -239,39 +256,39 @@ fn be_a_member(id: u64, folder: &Path) {
     });
 }
 
-fn runtime() -> Runtime {
+fn new_runtime() -> Runtime {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .unwrap()
 }
 
-fn compare(folder: &Path) {
-    let mut members = start_members(folder);
-    let runtime = runtime();
-    let cores = runtime.block_on(start_cores(folder));
+fn compare(dir: &Path) {
+    let mut children = start_children(dir);
+    let runtime = new_runtime();
+    let cores = runtime.block_on(start_cores(dir));
     for (callers, operations) in LOADS {
-        let (mut apart, mut together) = (Vec::new(), Vec::new());
+        let (mut multi_process, mut single_process) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
-            let begun = Instant::now();
-            for member in &mut members {
-                member.order(&format!("run {callers} {operations}"));
+            let start = Instant::now();
+            for child in &mut children {
+                child.send_command(&format!("run {callers} {operations}"));
             }
-            members
+            children
                 .iter_mut()
-                .for_each(|member| assert_eq!(member.answer(), "done"));
-            apart.push(operations as f64 / begun.elapsed().as_secs_f64());
-            let begun = Instant::now();
+                .for_each(|child| assert_eq!(child.read_line(), "done"));
+            multi_process.push(operations as f64 / start.elapsed().as_secs_f64());
+            let start = Instant::now();
             runtime.block_on(run_callers(&cores, callers, operations));
-            together.push(operations as f64 / begun.elapsed().as_secs_f64());
+            single_process.push(operations as f64 / start.elapsed().as_secs_f64());
         }
-        let (apart, together) = (median(apart), median(together));
+        let (multi_process, single_process) = (median(multi_process), median(single_process));
         println!(
-            "{callers} callers: three processes {apart:.0}/s, one process {together:.0}/s, {:.2}",
-            apart / together
+            "{callers} callers: three processes {multi_process:.0}/s, one process {single_process:.0}/s, {:.2}",
+            multi_process / single_process
         );
     }
-    members.into_iter().for_each(Member::end);
+    children.into_iter().for_each(ChildProcess::stop);
     for core in cores {
         runtime.block_on(core.shutdown());
     }
@@ -284,11 +301,11 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if let [what, id, folder] = &arguments[..]
-        && what == "member"
+    if let [mode, id, dir] = &arguments[..]
+        && mode == "member"
     {
-        return be_a_member(id.parse().unwrap(), &PathBuf::from(folder));
+        return child_main(id.parse().unwrap(), &PathBuf::from(dir));
     }
-    let folder = tempfile::tempdir().unwrap();
-    compare(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    compare(dir.path());
 }

@@ -1,17 +1,17 @@
-//! A core with a million routes is started again: from its snapshot and from
-//! what the log holds beyond it, beside restoring the same bytes from a file.
+//! Measures how long a core (Raft member) with a million routes takes to restart from its snapshot
+//! and log. The baseline restores the same state from a single file.
 //!
 //! `cargo bench -p quorate-benches --bench restart`
 
-#![allow(clippy::print_stdout, reason = "the summary is what this is run for")]
-#![allow(clippy::unwrap_used, reason = "the bench makes its own valid input")]
+#![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![allow(clippy::unwrap_used, reason = "the benchmark generates valid input")]
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_benches::routes::{forming, route};
+use quorate_benches::state_fixture::{form_command, route_command};
 use quorate_core::{Core, CoreConfig, IoMode, MemoryNetwork, NoObserver, SystemClock};
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::state::ClusterState;
@@ -19,7 +19,7 @@ use quorate_model::state::command::Command;
 use quorate_raft_store::SledEngine;
 
 const ROUTES: usize = 1_000_000;
-const BATCH: usize = 8_192;
+const ROUTES_PER_ENTRY: usize = 8_192;
 const ROUNDS: u64 = 5;
 const NODE: NodeId = NodeId::new(1);
 
@@ -34,28 +34,31 @@ fn main() {
 
 async fn run() {
     let directory = tempfile::tempdir().unwrap();
-    let chunks = fill(directory.path()).await;
+    let chunks = populate(directory.path()).await;
     let file = directory.path().join("baseline");
     std::fs::write(&file, chunks.concat()).unwrap();
     println!(
-        "{ROUTES} routes; directory {} MB, rows {} MB",
+        "{ROUTES} routes; data directory {} MB, snapshot {} MB",
         megabytes(directory_bytes(directory.path())),
         megabytes(chunks.iter().map(|chunk| chunk.len() as u64).sum())
     );
-    let (mut starts, mut baselines) = (Vec::new(), Vec::new());
+    let (mut restarts, mut baselines) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         baselines.push(restore_from_file(&file, &chunks));
-        starts.push(restart(directory.path(), round + 2).await);
+        restarts.push(restart(directory.path(), round + 2).await);
     }
-    let (start, baseline) = (median(starts), median(baselines));
-    println!("restart until all is applied   {start:?}");
+    let (restart_time, baseline) = (median(restarts), median(baselines));
+    println!("restart until fully applied    {restart_time:?}");
     println!("baseline: restore from a file  {baseline:?}");
-    println!("ratio {:.2}", start.as_secs_f64() / baseline.as_secs_f64());
+    println!(
+        "ratio {:.2}",
+        restart_time.as_secs_f64() / baseline.as_secs_f64()
+    );
 }
 
-async fn start(directory: &Path, life: u64) -> Core {
+async fn start_core(directory: &Path, incarnation: u64) -> Core {
     let engine = Arc::new(SledEngine::open(&directory.join("raft")).unwrap());
-    let config = CoreConfig::new(NODE, Incarnation::new(life), 0);
+    let config = CoreConfig::new(NODE, Incarnation::new(incarnation), 0);
     let network = MemoryNetwork::default();
     let link = network.link(NODE);
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
@@ -64,43 +67,46 @@ async fn start(directory: &Path, life: u64) -> Core {
         .unwrap()
 }
 
-/// Feeds the routes in, in the first life, and returns the state in chunks.
-async fn fill(directory: &Path) -> Vec<Vec<u8>> {
-    let core = start(directory, 1).await;
+/// Creates a single-node cluster in `directory` and commits all routes. Returns the chunks of a
+/// snapshot of the resulting state.
+async fn populate(directory: &Path) -> Vec<Vec<u8>> {
+    let core = start_core(directory, 1).await;
     core.form(BTreeSet::from([NODE])).await.unwrap();
-    core.propose(forming(&[1]).unwrap()).await.unwrap();
-    for first in (0..ROUTES).step_by(BATCH) {
-        let last = ROUTES.min(first + BATCH);
-        let commands: Vec<Command> = (first..last).filter_map(route).collect();
+    core.propose(form_command(&[1]).unwrap()).await.unwrap();
+    for first in (0..ROUTES).step_by(ROUTES_PER_ENTRY) {
+        let end = ROUTES.min(first + ROUTES_PER_ENTRY);
+        let commands: Vec<Command> = (first..end).filter_map(route_command).collect();
         core.propose_many(commands).await.unwrap();
     }
-    let mut image = core.read_stale(ClusterState::image).value;
-    let chunks = std::iter::from_fn(|| image.next_chunk()).collect();
+    let mut snapshot = core.read_stale(ClusterState::snapshot).value;
+    let chunks = std::iter::from_fn(|| snapshot.next_chunk()).collect();
     core.shutdown().await;
     chunks
 }
 
-async fn restart(directory: &Path, life: u64) -> Duration {
+/// Starts the core again and returns the time until all routes are applied.
+async fn restart(directory: &Path, incarnation: u64) -> Duration {
     let started = Instant::now();
-    let core = start(directory, life).await;
+    let core = start_core(directory, incarnation).await;
     while core.read_stale(|state| state.view().route_count()).value < ROUTES {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let took = started.elapsed();
+    let elapsed = started.elapsed();
     core.shutdown().await;
-    took
+    elapsed
 }
 
+/// The baseline: times reading `file` and restoring the state. `chunks` supplies only the lengths.
 fn restore_from_file(file: &Path, chunks: &[Vec<u8>]) -> Duration {
     let started = Instant::now();
     let bytes = std::fs::read(file).unwrap();
     let mut rest = &bytes[..];
-    let cut = chunks.iter().map(|chunk| {
-        let (chunk, after) = rest.split_at(chunk.len());
-        rest = after;
+    let file_chunks = chunks.iter().map(|chunk| {
+        let (chunk, tail) = rest.split_at(chunk.len());
+        rest = tail;
         chunk
     });
-    let state = ClusterState::restore(1, cut).unwrap();
+    let state = ClusterState::restore(1, file_chunks).unwrap();
     assert_eq!(state.view().route_count(), ROUTES);
     started.elapsed()
 }

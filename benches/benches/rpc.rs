@@ -1,9 +1,9 @@
-//! Calls and flows between two nodes over QUIC with mutual TLS, beside the same
-//! exchange over plain TCP, in the same run on loopback.
+//! Compares RPCs and one-way streams over the cluster transport (QUIC with mutual TLS) with the
+//! same traffic over plain TCP, on loopback.
 //!
-//! The baseline frames messages the same way and writes as many in one go. It has
-//! no encryption, no identity and one caller; it answers in order, so it needs no
-//! table of calls.
+//! The TCP baseline uses the same framing and write batching. It has no encryption or
+//! authentication, and needs no table of pending calls because its one caller gets responses in
+//! order.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
@@ -31,47 +31,54 @@ const PINGS: usize = 20_000;
 const CALLS: usize = 300_000;
 const IN_FLIGHT: usize = 512;
 const FRAMES: usize = 2_000_000;
-const FRAMES_A_WRITE: usize = 64;
+const FRAMES_PER_WRITE: usize = 64;
 const ROUNDS: usize = 5;
 const SOCKET_BUFFER_BYTES: usize = 8 << 20;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers calls with what they bring, and counts the frames of each flow.
-struct Peer {
-    counted: mpsc::Sender<usize>,
+/// Echoes RPC requests, and reports the number of frames received on each one-way stream.
+struct EchoHandler {
+    count_tx: mpsc::Sender<usize>,
 }
 
-impl Serve for Peer {
+impl Serve for EchoHandler {
     fn serve(&self, _: Caller, _: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         Box::pin(std::future::ready(request))
     }
 
-    fn receive(&self, _: KnownPeer, _: Service, flow: OneWayReceiver) -> BoxFuture<'static, ()> {
-        Box::pin(count(flow, self.counted.clone()))
+    fn receive(&self, _: KnownPeer, _: Service, stream: OneWayReceiver) -> BoxFuture<'static, ()> {
+        Box::pin(count_frames(stream, self.count_tx.clone()))
     }
 }
 
-async fn count(mut flow: OneWayReceiver, counted: mpsc::Sender<usize>) {
+async fn count_frames(mut stream: OneWayReceiver, count_tx: mpsc::Sender<usize>) {
     let mut frames = Vec::new();
-    let mut sum = 0;
-    while flow.receive(&mut frames).await.unwrap() > 0 {
-        sum += frames.iter().filter(|it| it.len() == MESSAGE_BYTES).count();
+    let mut total = 0;
+    while stream.receive(&mut frames).await.unwrap() > 0 {
+        total += frames
+            .iter()
+            .filter(|frame| frame.len() == MESSAGE_BYTES)
+            .count();
         frames.clear();
     }
-    counted.send(sum).await.unwrap();
+    count_tx.send(total).await.unwrap();
 }
 
 fn start_node(
     id: u64,
-    authority: &CertificateAuthority,
+    ca: &CertificateAuthority,
     now: Timestamp,
-    counted: mpsc::Sender<usize>,
+    count_tx: mpsc::Sender<usize>,
 ) -> (Transport, Arc<PeerDirectory>, String) {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    // As a node does.
-    let buffers = socket2::SockRef::from(&socket);
-    buffers.set_recv_buffer_size(SOCKET_BUFFER_BYTES).unwrap();
-    buffers.set_send_buffer_size(SOCKET_BUFFER_BYTES).unwrap();
+    // Use the same socket buffer sizes as a real node.
+    let socket_ref = socket2::SockRef::from(&socket);
+    socket_ref
+        .set_recv_buffer_size(SOCKET_BUFFER_BYTES)
+        .unwrap();
+    socket_ref
+        .set_send_buffer_size(SOCKET_BUFFER_BYTES)
+        .unwrap();
     let address = socket.local_addr().unwrap().to_string();
     let environment = Environment::system(id);
     let (cluster, node) = (ClusterId::new(1), NodeId::new(id));
@@ -80,40 +87,41 @@ fn start_node(
         subject: Subject::Node { cluster, node },
     };
     let key = NodeKey::generate().unwrap();
-    let certificate = authority.issue(&identity, &key.public(), now).unwrap();
-    let private = rustls_pki_types::PrivatePkcs8KeyDer::from(key.bytes().to_vec());
-    let trusted = vec![authority.certificate().clone()];
+    let certificate = ca.issue(&identity, &key.public(), now).unwrap();
+    let private_key = rustls_pki_types::PrivatePkcs8KeyDer::from(key.bytes().to_vec());
+    let trusted_roots = vec![ca.certificate().clone()];
     let directory = Arc::<PeerDirectory>::default();
     let transport = Transport::start(TransportParts {
         config: TransportConfig::default(),
         socket: environment.runtime.wrap_udp_socket(socket).unwrap(),
         environment,
-        credentials: Credentials::new(vec![certificate], private.into(), trusted).unwrap(),
+        credentials: Credentials::new(vec![certificate], private_key.into(), trusted_roots)
+            .unwrap(),
         hello: Hello {
             protocols: PROTOCOLS,
             cluster,
             node,
             incarnation: Incarnation::new(1),
-            name: name(id),
+            name: node_name(id),
             roles: Roles::Core,
             addresses: vec![address.clone()],
             version: String::from("bench"),
         },
         directory: Arc::clone(&directory),
-        serve: Arc::new(Peer { counted }),
+        handler: Arc::new(EchoHandler { count_tx }),
         refusals: Arc::default(),
     })
     .unwrap();
     (transport, directory, address)
 }
 
-fn name(id: u64) -> NodeName {
+fn node_name(id: u64) -> NodeName {
     NodeName::new(format!("node{id}@127.0.0.1")).unwrap()
 }
 
 fn now() -> Timestamp {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    Timestamp::new(u64::try_from(since.unwrap().as_millis()).unwrap())
+    let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    Timestamp::new(u64::try_from(since_epoch.unwrap().as_millis()).unwrap())
 }
 
 async fn quic_call(transport: &Transport, message: &Bytes) {
@@ -121,6 +129,7 @@ async fn quic_call(transport: &Transport, message: &Bytes) {
     assert_eq!(call.await.unwrap().len(), MESSAGE_BYTES);
 }
 
+/// Makes `CALLS` RPCs, with at most `IN_FLIGHT` pending at a time.
 async fn quic_calls(transport: &Transport, message: &Bytes) {
     let mut calls = FuturesUnordered::new();
     for _ in 0..CALLS {
@@ -132,15 +141,15 @@ async fn quic_calls(transport: &Transport, message: &Bytes) {
     while calls.next().await.is_some() {}
 }
 
-/// Sends back what it gets, all that has come in one go.
+/// TCP echo server. Responds to all frames from one read with a single write.
 async fn echo(mut stream: TcpStream) {
     let mut buffer = BytesMut::with_capacity(1 << 16);
     while stream.read_buf(&mut buffer).await.unwrap_or(0) > 0 {
-        let mut answers = BytesMut::new();
+        let mut responses = BytesMut::new();
         while let Some(body) = take_frame(&mut buffer) {
-            put_frame(&mut answers, &body);
+            put_frame(&mut responses, &body);
         }
-        if stream.write_all(&answers).await.is_err() {
+        if stream.write_all(&responses).await.is_err() {
             return;
         }
     }
@@ -161,116 +170,120 @@ fn take_frame(buffer: &mut BytesMut) -> Option<Bytes> {
 }
 
 async fn tcp_ping(stream: &mut TcpStream, message: &Bytes) {
-    let (mut request, mut answer) = (BytesMut::new(), BytesMut::new());
+    let (mut request, mut response) = (BytesMut::new(), BytesMut::new());
     put_frame(&mut request, message);
     stream.write_all(&request).await.unwrap();
-    while take_frame(&mut answer).is_none() {
-        stream.read_buf(&mut answer).await.unwrap();
+    while take_frame(&mut response).is_none() {
+        stream.read_buf(&mut response).await.unwrap();
     }
 }
 
 async fn tcp_calls(stream: &mut TcpStream, message: &Bytes) {
-    let (mut sent, mut answered) = (0, 0);
-    let mut answers = BytesMut::with_capacity(1 << 16);
-    while answered < CALLS {
+    let (mut sent, mut completed) = (0, 0);
+    let mut responses = BytesMut::with_capacity(1 << 16);
+    while completed < CALLS {
         let mut requests = BytesMut::new();
-        while sent < CALLS && sent - answered < IN_FLIGHT {
+        while sent < CALLS && sent - completed < IN_FLIGHT {
             put_frame(&mut requests, message);
             sent += 1;
         }
         stream.write_all(&requests).await.unwrap();
-        stream.read_buf(&mut answers).await.unwrap();
-        while take_frame(&mut answers).is_some() {
-            answered += 1;
+        stream.read_buf(&mut responses).await.unwrap();
+        while take_frame(&mut responses).is_some() {
+            completed += 1;
         }
     }
 }
 
-/// One flow, or one TCP connection, with `FRAMES_A_WRITE` frames in each write.
-async fn quic_frames(transport: &Transport, counted: &mut mpsc::Receiver<usize>) {
-    let batch = vec![Bytes::from(vec![7; MESSAGE_BYTES]); FRAMES_A_WRITE];
-    let flow = transport.open_flow(NodeId::new(2), Service::Control, TIMEOUT);
-    let mut flow = flow.await.unwrap();
-    for _ in 0..FRAMES / FRAMES_A_WRITE {
-        flow.send(&batch).await.unwrap();
+/// Sends `FRAMES` frames on a one-way stream and waits until the receiver has counted them.
+async fn quic_frames(transport: &Transport, count_rx: &mut mpsc::Receiver<usize>) {
+    let batch = vec![Bytes::from(vec![7; MESSAGE_BYTES]); FRAMES_PER_WRITE];
+    let stream = transport.open_one_way(NodeId::new(2), Service::Control, TIMEOUT);
+    let mut stream = stream.await.unwrap();
+    for _ in 0..FRAMES / FRAMES_PER_WRITE {
+        stream.send(&batch).await.unwrap();
     }
-    flow.finish().await.unwrap();
-    assert_eq!(counted.recv().await, Some(FRAMES));
+    stream.finish().await.unwrap();
+    assert_eq!(count_rx.recv().await, Some(FRAMES));
 }
 
+/// The TCP counterpart of `quic_frames`.
 async fn tcp_frames() {
     let (mut sender, mut receiver) = tcp_pair().await;
-    let counting = tokio::spawn(async move {
+    let receive_task = tokio::spawn(async move {
         let mut buffer = BytesMut::with_capacity(1 << 18);
-        let mut sum = 0;
+        let mut total = 0;
         while receiver.read_buf(&mut buffer).await.unwrap() > 0 {
             while let Some(body) = take_frame(&mut buffer) {
-                sum += usize::from(body.len() == MESSAGE_BYTES);
+                total += usize::from(body.len() == MESSAGE_BYTES);
             }
         }
-        sum
+        total
     });
     let body = vec![7; MESSAGE_BYTES];
-    for _ in 0..FRAMES / FRAMES_A_WRITE {
-        let mut frames = BytesMut::with_capacity(FRAMES_A_WRITE * (4 + MESSAGE_BYTES));
-        for _ in 0..FRAMES_A_WRITE {
+    for _ in 0..FRAMES / FRAMES_PER_WRITE {
+        let mut frames = BytesMut::with_capacity(FRAMES_PER_WRITE * (4 + MESSAGE_BYTES));
+        for _ in 0..FRAMES_PER_WRITE {
             put_frame(&mut frames, &body);
         }
         sender.write_all(&frames).await.unwrap();
     }
     sender.shutdown().await.unwrap();
-    assert_eq!(counting.await.unwrap(), FRAMES);
+    assert_eq!(receive_task.await.unwrap(), FRAMES);
 }
 
 async fn tcp_pair() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let dialed = TcpStream::connect(listener.local_addr().unwrap());
-    let dialed = dialed.await.unwrap();
-    let (accepted, _) = listener.accept().await.unwrap();
-    dialed.set_nodelay(true).unwrap();
-    accepted.set_nodelay(true).unwrap();
-    (dialed, accepted)
+    let client = TcpStream::connect(listener.local_addr().unwrap());
+    let client = client.await.unwrap();
+    let (server, _) = listener.accept().await.unwrap();
+    client.set_nodelay(true).unwrap();
+    server.set_nodelay(true).unwrap();
+    (client, server)
 }
 
-/// How many a second, and what one costs in processor time, of both ends together.
+/// Per-round results: messages per second, and CPU time per message for both ends together.
 #[derive(Default)]
-struct Rounds {
+struct Samples {
     rates: Vec<f64>,
-    costs_us: Vec<f64>,
+    cpu_us: Vec<f64>,
 }
 
-impl Rounds {
+impl Samples {
     async fn measure(&mut self, messages: usize, exchange: impl Future<Output = ()>) {
-        let (begun, used) = (Instant::now(), processor_seconds());
+        let (start, cpu_before) = (Instant::now(), cpu_seconds());
         exchange.await;
         let messages = messages as f64;
-        self.rates.push(messages / begun.elapsed().as_secs_f64());
-        let cost = (processor_seconds() - used) / messages;
-        self.costs_us.push(cost * 1e6);
+        self.rates.push(messages / start.elapsed().as_secs_f64());
+        let cost = (cpu_seconds() - cpu_before) / messages;
+        self.cpu_us.push(cost * 1e6);
     }
 }
 
-fn report(what: &str, quic: Rounds, tcp: Rounds) {
+fn report(label: &str, quic: Samples, tcp: Samples) {
     let (quic_rate, tcp_rate) = (median(quic.rates), median(tcp.rates));
     let ratio = quic_rate / tcp_rate;
-    println!("{what}: QUIC {quic_rate:.0}/s, TCP {tcp_rate:.0}/s, {ratio:.2}");
-    let (quic, tcp) = (median(quic.costs_us), median(tcp.costs_us));
-    println!("{what}, processor time each: QUIC {quic:.2} µs, TCP {tcp:.2} µs");
+    println!("{label}: QUIC {quic_rate:.0}/s, TCP {tcp_rate:.0}/s, {ratio:.2}");
+    let (quic, tcp) = (median(quic.cpu_us), median(tcp.cpu_us));
+    println!("{label}, CPU time per message: QUIC {quic:.2} µs, TCP {tcp:.2} µs");
 }
 
-/// Of this process, in the kernel and out of it.
-fn processor_seconds() -> f64 {
-    const TICKS_A_SECOND: f64 = 100.0;
+/// Returns the user plus system CPU time of this process.
+fn cpu_seconds() -> f64 {
+    const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let (_, fields) = stat.rsplit_once(')').unwrap();
     let ticks = fields.split_whitespace().skip(11).take(2);
-    ticks.map(|it| it.parse::<f64>().unwrap()).sum::<f64>() / TICKS_A_SECOND
+    ticks
+        .map(|field| field.parse::<f64>().unwrap())
+        .sum::<f64>()
+        / TICKS_PER_SECOND
 }
 
-fn percentile(times: &mut [Duration], share: f64) -> f64 {
+fn percentile_us(times: &mut [Duration], quantile: f64) -> f64 {
     times.sort_unstable();
-    let at = ((times.len() - 1) as f64 * share) as usize;
-    times[at].as_secs_f64() * 1e6
+    let index = ((times.len() - 1) as f64 * quantile) as usize;
+    times[index].as_secs_f64() * 1e6
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
@@ -278,85 +291,90 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-async fn compare_pings(ends: &mut Ends) {
+async fn compare_pings(clients: &mut Clients) {
     let (mut quic, mut tcp) = (Vec::new(), Vec::new());
     for _ in 0..PINGS {
-        let begun = Instant::now();
-        quic_call(&ends.quic, &ends.message).await;
-        quic.push(begun.elapsed());
-        let begun = Instant::now();
-        tcp_ping(&mut ends.tcp, &ends.message).await;
-        tcp.push(begun.elapsed());
+        let start = Instant::now();
+        quic_call(&clients.quic, &clients.message).await;
+        quic.push(start.elapsed());
+        let start = Instant::now();
+        tcp_ping(&mut clients.tcp, &clients.message).await;
+        tcp.push(start.elapsed());
     }
-    for (what, pings) in [("QUIC", &mut quic), ("TCP", &mut tcp)] {
-        let (half, most) = (percentile(pings, 0.5), percentile(pings, 0.99));
-        println!("{what} ping of {MESSAGE_BYTES} bytes: p50 {half:.0} µs, p99 {most:.0} µs");
+    for (label, pings) in [("QUIC", &mut quic), ("TCP", &mut tcp)] {
+        let (p50, p99) = (percentile_us(pings, 0.5), percentile_us(pings, 0.99));
+        println!("{label} ping of {MESSAGE_BYTES} bytes: p50 {p50:.0} µs, p99 {p99:.0} µs");
     }
 }
 
-async fn compare_calls(ends: &mut Ends) {
-    let (mut quic, mut tcp) = (Rounds::default(), Rounds::default());
+async fn compare_calls(clients: &mut Clients) {
+    let (mut quic, mut tcp) = (Samples::default(), Samples::default());
     for _ in 0..ROUNDS {
-        let calls = quic_calls(&ends.quic, &ends.message);
+        let calls = quic_calls(&clients.quic, &clients.message);
         quic.measure(CALLS, calls).await;
-        let calls = tcp_calls(&mut ends.tcp, &ends.message);
+        let calls = tcp_calls(&mut clients.tcp, &clients.message);
         tcp.measure(CALLS, calls).await;
     }
     report(&format!("{IN_FLIGHT} calls in flight"), quic, tcp);
 }
 
-async fn compare_frames(ends: &mut Ends) {
-    let (mut quic, mut tcp) = (Rounds::default(), Rounds::default());
+async fn compare_frames(clients: &mut Clients) {
+    let (mut quic, mut tcp) = (Samples::default(), Samples::default());
     for _ in 0..ROUNDS {
-        let frames = quic_frames(&ends.quic, &mut ends.counted);
+        let frames = quic_frames(&clients.quic, &mut clients.count_rx);
         quic.measure(FRAMES, frames).await;
         tcp.measure(FRAMES, tcp_frames()).await;
     }
-    report(&format!("frames, {FRAMES_A_WRITE} a write"), quic, tcp);
+    report(&format!("frames, {FRAMES_PER_WRITE} per write"), quic, tcp);
 }
 
-/// The calling ends.
-struct Ends {
+/// The client side of both transports, and the message they send.
+struct Clients {
     quic: Transport,
-    counted: mpsc::Receiver<usize>,
+    count_rx: mpsc::Receiver<usize>,
     tcp: TcpStream,
     message: Bytes,
 }
 
-async fn compare(wanted: Vec<String>) {
-    let authority = CertificateAuthority::make(ClusterId::new(1), 1, now()).unwrap();
-    let (counter, counted) = mpsc::channel(1);
-    let (one, directory, _) = start_node(1, &authority, now(), counter.clone());
-    let (_two, _, address) = start_node(2, &authority, now(), counter);
-    directory.set_member(NodeId::new(2), name(2), vec![address], Incarnation::new(1));
-    let (dialed, accepted) = tcp_pair().await;
-    tokio::spawn(echo(accepted));
-    let mut ends = Ends {
-        quic: one,
-        counted,
-        tcp: dialed,
+async fn compare(selected: Vec<String>) {
+    let ca = CertificateAuthority::generate(ClusterId::new(1), 1, now()).unwrap();
+    let (count_tx, count_rx) = mpsc::channel(1);
+    let (client_node, directory, _) = start_node(1, &ca, now(), count_tx.clone());
+    let (_server_node, _, address) = start_node(2, &ca, now(), count_tx);
+    directory.set_member(
+        NodeId::new(2),
+        node_name(2),
+        vec![address],
+        Incarnation::new(1),
+    );
+    let (client, server) = tcp_pair().await;
+    tokio::spawn(echo(server));
+    let mut clients = Clients {
+        quic: client_node,
+        count_rx,
+        tcp: client,
         message: Bytes::from(vec![7; MESSAGE_BYTES]),
     };
-    let is_wanted = |what: &str| wanted.is_empty() || wanted.iter().any(|it| it == what);
-    if is_wanted("pings") {
-        compare_pings(&mut ends).await;
+    let is_selected = |label: &str| selected.is_empty() || selected.iter().any(|arg| arg == label);
+    if is_selected("pings") {
+        compare_pings(&mut clients).await;
     }
-    if is_wanted("calls") {
-        compare_calls(&mut ends).await;
+    if is_selected("calls") {
+        compare_calls(&mut clients).await;
     }
-    if is_wanted("frames") {
-        compare_frames(&mut ends).await;
+    if is_selected("frames") {
+        compare_frames(&mut clients).await;
     }
 }
 
 /// `cargo bench -p quorate-benches --bench rpc [-- pings|calls|frames]`
 fn main() {
-    let wanted = std::env::args().skip(1).filter(|it| !it.starts_with('-'));
-    let wanted = wanted.collect();
+    let selected = std::env::args().skip(1).filter(|arg| !arg.starts_with('-'));
+    let selected = selected.collect();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .unwrap();
-    // On the workers, as in a node: what runs outside of them pays for each wake-up.
-    runtime.block_on(async { tokio::spawn(compare(wanted)).await.unwrap() });
+    // Run on a worker thread, as a node does: a future in `block_on` pays extra for every wake-up.
+    runtime.block_on(async { tokio::spawn(compare(selected)).await.unwrap() });
 }

@@ -1,137 +1,137 @@
-//! A snapshot of a million routes while entries are applied: how long `apply`
-//! is held up, against a copy that stops the world; then size and restore.
+//! Measures how long `apply` stalls while another thread serialises a snapshot of a million routes.
+//! The baseline is a stop-the-world copy of the table. Also reports snapshot size and restore time.
 //!
 //! `cargo bench -p quorate-benches --bench snapshot`
 
-#![allow(clippy::print_stdout, reason = "the summary is what this is run for")]
-#![allow(clippy::unwrap_used, reason = "the bench makes its own valid input")]
+#![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![allow(clippy::unwrap_used, reason = "the benchmark generates valid input")]
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use quorate_benches::routes::RouteFeed;
+use quorate_benches::state_fixture::StateFixture;
 use quorate_model::ids::NodeId;
 use quorate_model::state::ClusterState;
 use quorate_model::topic::filter::TopicFilter;
 
 const ROUTES: usize = 1_000_000;
-/// Routes in one entry while the snapshot is taken.
-const BATCH: usize = 64;
+/// Routes in each timed Raft entry.
+const ROUTES_PER_ENTRY: usize = 64;
 const ROUNDS: usize = 5;
 
 fn main() {
-    let mut feed = RouteFeed::formed();
-    while feed.state().view().route_count() < ROUTES {
-        feed.apply_routes(4_096);
+    let mut fixture = StateFixture::with_single_node();
+    while fixture.state().view().route_count() < ROUTES {
+        fixture.apply_routes(4_096);
     }
     println!(
         "{} routes, {ROUNDS} rounds",
-        feed.state().view().route_count()
+        fixture.state().view().route_count()
     );
 
-    encode_and_restore(feed.state());
-    let quiet = report(
+    encode_and_restore(fixture.state());
+    let without_snapshot = report(
         "apply, no snapshot",
-        (0..ROUNDS).map(|_| quiet_round(&mut feed)),
+        (0..ROUNDS).map(|_| round_without_snapshot(&mut fixture)),
     );
-    let busy = report(
-        "apply, snapshot beside it",
-        (0..ROUNDS).map(|_| busy_round(&mut feed)),
+    let with_snapshot = report(
+        "apply during a snapshot",
+        (0..ROUNDS).map(|_| round_with_snapshot(&mut fixture)),
     );
-    let stopped = report(
+    let with_copy = report(
         "baseline: copy all rows",
-        (0..ROUNDS).map(|_| copy_round(&feed)),
+        (0..ROUNDS).map(|_| round_with_copy(&fixture)),
     );
     println!(
-        "longest hold-up, median of the rounds: {:?} with a snapshot, {:?} without, {:?} by copying",
-        busy, quiet, stopped
+        "longest stall (median over rounds): {:?} with a snapshot, {:?} without, {:?} by copying",
+        with_snapshot, without_snapshot, with_copy
     );
 }
 
 fn encode_and_restore(state: &ClusterState) {
-    let started = Instant::now();
-    let chunks = chunks_of(state);
-    let encode = started.elapsed();
-    let started = Instant::now();
+    let start = Instant::now();
+    let chunks = snapshot_chunks(state);
+    let encode_time = start.elapsed();
+    let start = Instant::now();
     let restored = ClusterState::restore(1, &chunks).unwrap();
-    let restore = started.elapsed();
+    let restore_time = start.elapsed();
     assert_eq!(restored.digest(), state.digest());
     let bytes: usize = chunks.iter().map(Vec::len).sum();
     println!(
-        "encode {encode:?}, restore {restore:?}, {bytes} bytes in {} chunks, {:.1} bytes a route",
+        "encode {encode_time:?}, restore {restore_time:?}, {bytes} bytes in {} chunks, {:.1} bytes per route",
         chunks.len(),
         bytes as f64 / state.view().route_count() as f64
     );
 }
 
-/// Prints median, 99.9th percentile and maximum of the rounds' single steps,
-/// and returns the median of the rounds' maxima: one step that the machine took
-/// its processor from says nothing of the code.
+/// Prints the p50, p99.9 and maximum of all step durations. Returns the median of the per-round
+/// maxima, so that one step preempted by the OS does not decide the result.
 fn report(name: &str, rounds: impl Iterator<Item = Vec<Duration>>) -> Duration {
     let mut maxima = Vec::new();
-    let mut all = Vec::new();
+    let mut all_steps = Vec::new();
     for steps in rounds {
         maxima.extend(steps.iter().max().copied());
-        all.extend(steps);
+        all_steps.extend(steps);
     }
-    all.sort_unstable();
+    all_steps.sort_unstable();
     maxima.sort_unstable();
-    let at = |share: f64| all[((all.len() - 1) as f64 * share) as usize];
+    let quantile = |fraction: f64| all_steps[((all_steps.len() - 1) as f64 * fraction) as usize];
     println!(
         "{name:<28} p50 {:>10.1?}  p99.9 {:>10.1?}  max {:>10.1?}  ({} steps)",
-        at(0.5),
-        at(0.999),
-        at(1.0),
-        all.len()
+        quantile(0.5),
+        quantile(0.999),
+        quantile(1.0),
+        all_steps.len()
     );
     maxima[maxima.len() / 2]
 }
 
-fn quiet_round(feed: &mut RouteFeed) -> Vec<Duration> {
-    (0..500).map(|_| step(feed)).collect()
+fn round_without_snapshot(fixture: &mut StateFixture) -> Vec<Duration> {
+    (0..500).map(|_| timed_apply(fixture)).collect()
 }
 
-/// Applies entries for as long as another thread writes the snapshot out.
-fn busy_round(feed: &mut RouteFeed) -> Vec<Duration> {
-    let started = Instant::now();
-    let mut image = feed.state().image();
-    let mut steps = vec![started.elapsed()];
+/// Applies entries until another thread has serialised the snapshot. Returns the duration of each
+/// step; the first is taking the snapshot.
+fn round_with_snapshot(fixture: &mut StateFixture) -> Vec<Duration> {
+    let start = Instant::now();
+    let mut snapshot = fixture.state().snapshot();
+    let mut steps = vec![start.elapsed()];
     let writer = std::thread::spawn(move || {
-        while let Some(chunk) = image.next_chunk() {
+        while let Some(chunk) = snapshot.next_chunk() {
             black_box(chunk);
         }
     });
     while !writer.is_finished() {
-        steps.push(step(feed));
+        steps.push(timed_apply(fixture));
     }
     writer.join().unwrap();
     steps
 }
 
-fn step(feed: &mut RouteFeed) -> Duration {
-    let batch = feed.next_batch(BATCH);
-    let started = Instant::now();
-    feed.apply(batch);
-    started.elapsed()
+fn timed_apply(fixture: &mut StateFixture) -> Duration {
+    let batch = fixture.next_batch(ROUTES_PER_ENTRY);
+    let start = Instant::now();
+    fixture.apply(batch);
+    start.elapsed()
 }
 
-/// What a snapshot costs that copies the table while nobody may change it.
-fn copy_round(feed: &RouteFeed) -> Vec<Duration> {
-    let rows: BTreeMap<(NodeId, TopicFilter), u64> = feed
+/// The baseline: times a full copy of the route table, during which no entry could be applied.
+fn round_with_copy(fixture: &StateFixture) -> Vec<Duration> {
+    let rows: BTreeMap<(NodeId, TopicFilter), u64> = fixture
         .state()
         .view()
         .routes()
-        .map(|(node, filter, life)| ((node, filter.clone()), life.get()))
+        .map(|(node, filter, incarnation)| ((node, filter.clone()), incarnation.get()))
         .collect();
-    let started = Instant::now();
+    let start = Instant::now();
     let copy = black_box(&rows).clone();
-    let held_up = started.elapsed();
+    let stall = start.elapsed();
     drop(black_box((rows, copy)));
-    vec![held_up]
+    vec![stall]
 }
 
-fn chunks_of(state: &ClusterState) -> Vec<Vec<u8>> {
-    let mut image = state.image();
-    std::iter::from_fn(|| image.next_chunk()).collect()
+fn snapshot_chunks(state: &ClusterState) -> Vec<Vec<u8>> {
+    let mut snapshot = state.snapshot();
+    std::iter::from_fn(|| snapshot.next_chunk()).collect()
 }

@@ -1,5 +1,6 @@
-//! A broker that asks nobody whose a client is, to see what claims cost: the same reactors, and a
-//! cluster that has agreed before it is asked. Nothing is retained, and it ends with its process.
+//! A baseline broker for measuring the cost of claims, the Raft commit with which a node becomes
+//! the owner of a client ID on CONNECT. It runs the real broker against a stub control plane that
+//! accepts every command at once. It stores no retained messages and persists nothing.
 //!
 //! ```text
 //! cargo run --profile dist -p quorate-benches -F examples --example no_claims -- 1890
@@ -9,7 +10,7 @@
     clippy::print_stderr,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "a program of one measurement ends with the first thing that is wrong"
+    reason = "a benchmark program may panic on the first error"
 )]
 
 use std::sync::Arc;
@@ -28,13 +29,14 @@ use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use quorate_mqtt::limits::Limits;
 
-struct Yes {
+/// Reports every command as committed, without replicating or applying it.
+struct StubControlPlane {
     view: ClusterView,
     revision: AtomicU64,
 }
 
-impl ControlPlane for Yes {
-    fn propose(&self, commands: Vec<Command>, done: ProposalCallback) {
+impl ControlPlane for StubControlPlane {
+    fn propose(&self, commands: Vec<Command>, on_commit: ProposalCallback) {
         let revision = Revision::new(self.revision.fetch_add(1, Ordering::Relaxed));
         let reply = |command| match command {
             Command::Claim { .. } | Command::ClaimWithWill { .. } => Reply::Claimed {
@@ -43,20 +45,20 @@ impl ControlPlane for Yes {
             _ => Reply::Done,
         };
         let replies = commands.into_iter().map(reply).collect();
-        done(Ok(Committed { revision, replies }));
+        on_commit(Ok(Committed { revision, replies }));
     }
 
-    fn view(&self, look: &mut dyn FnMut(&ClusterView)) {
-        look(&self.view);
+    fn view(&self, read: &mut dyn FnMut(&ClusterView)) {
+        read(&self.view);
     }
 
-    fn when_heeded(&self, _: Revision, _: VisibilityWait, then: Box<dyn FnOnce(bool) + Send>) {
-        then(true);
+    fn when_visible(&self, _: Revision, _: VisibilityWait, callback: Box<dyn FnOnce(bool) + Send>) {
+        callback(true);
     }
 }
 
 fn main() {
-    let port = std::env::args().nth(1).expect("the port to listen on");
+    let port = std::env::args().nth(1).expect("usage: no_claims PORT");
     let listener = ListenerConfig {
         name: "tcp.default".to_owned(),
         bind: ([127, 0, 0, 1], port.parse().unwrap()).into(),
@@ -65,7 +67,7 @@ fn main() {
         first_packet_timeout: Duration::from_secs(20),
         max_bytes_rate: None,
         max_messages_rate: None,
-        carrier: ListenerTransport::TCP,
+        transport: ListenerTransport::TCP,
     };
     let config = BrokerConfig {
         listeners: vec![listener],
@@ -73,22 +75,22 @@ fn main() {
         limits: Limits::default(),
         max_partial_packet_bytes: 1 << 30,
         max_sessions: 1_000_000,
-        retained_bound: RetainedQuota::NONE,
+        retained_quota: RetainedQuota::UNLIMITED,
         shared_strategy: SharedStrategy::RoundRobin,
-        keeps_qos_0: false,
+        keep_qos_0: false,
         threads: std::thread::available_parallelism().map_or(1, Into::into),
         server_reference: None,
         hash_seed: 7,
         drain_timeout: Duration::from_secs(5),
-        planted: ActiveMutant::NOTHING,
+        mutant: ActiveMutant::NONE,
     };
-    let plane = Yes {
+    let control_plane = StubControlPlane {
         view: ClusterView::new(7),
         revision: AtomicU64::new(1),
     };
-    let broker = Broker::start(config, Arc::new(plane)).unwrap();
+    let broker = Broker::start(config, Arc::new(control_plane)).unwrap();
     eprintln!(
-        "process {} listens on {}",
+        "process {} listening on {}",
         std::process::id(),
         broker.addresses()[0]
     );

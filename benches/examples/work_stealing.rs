@@ -1,16 +1,15 @@
-//! The other design of ADR 0019, to be measured against a broker of reactors: a task that
-//! reads and a task that writes for each connection, on a scheduler that steals work.
+//! A minimal broker with a reader task and a writer task per connection on tokio's work-stealing
+//! scheduler. ADR 0019 measures it against Quorate's design of one event loop per thread.
 //!
-//! It has the same codec, the same sessions and the same index as the broker, and just so
-//! much around them as the loads of `quorate-bench` need: no control plane, nothing
-//! retained, no groups, and no timers, which all would cost it more. Subscriptions stay
-//! until it ends.
+//! It uses the real codec, session state machine and filter index, but implements only what
+//! `quorate-bench` needs. There is no control plane, and there are no retained messages, shared
+//! subscriptions or timers, all of which would slow it down. Subscriptions are never removed.
 
 #![allow(
     clippy::print_stderr,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "a program of one measurement ends with the first thing that is wrong"
+    reason = "a benchmark program may panic on the first error"
 )]
 
 use std::net::Ipv4Addr;
@@ -26,27 +25,27 @@ use quorate_mqtt::codec::frame::{Split, split};
 use quorate_mqtt::codec::{PublishHead, decode, decode_connect, encode, write_properties};
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
-use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::packet::{Diagnostics, Packet, ReasonCodes, SubAck};
 use quorate_mqtt::session::{
     Accepted, ConnectParams, Context, Delivery, InboundPublish, Input, Outbox, Output, Session,
 };
+use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 
-const READ_BYTES: usize = 64 * 1024;
-/// As in the broker: with more waiting, a session keeps its messages.
-const PENDING_LIMIT: usize = 256 * 1024;
-const REMEMBERED_TOPICS: usize = 4096;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
+/// Output buffer size at which a session starts queueing messages; the same as in the real broker.
+const MAX_OUTPUT_BYTES: usize = 256 * 1024;
+const MATCH_CACHE_TOPICS: usize = 4096;
 
 #[derive(Parser)]
 struct Options {
     #[arg(long)]
     port: u16,
-    /// Threads of the scheduler.
+    /// Number of tokio worker threads
     #[arg(long, default_value_t = 1)]
     threads: usize,
 }
@@ -55,7 +54,7 @@ struct Broker {
     started: Instant,
     limits: Limits,
     router: RwLock<FilterIndex<Vec<Subscriber>>>,
-    sessions: AtomicU64,
+    next_session_number: AtomicU64,
 }
 
 #[derive(Clone)]
@@ -64,28 +63,29 @@ struct Subscriber {
     qos: QoS,
 }
 
-/// What a client's two tasks and those of its publishers share.
+/// A connected client, shared by its reader and writer tasks and by the tasks that publish to it.
 struct Client {
     version: Version,
-    inner: Mutex<Inner>,
-    /// There is something to be written, or room again.
-    wake: Notify,
+    state: Mutex<ClientState>,
+    /// Wakes the writer task when there is output or the connection has closed.
+    wake_writer: Notify,
 }
 
-struct Inner {
+struct ClientState {
     session: Session,
-    output: Pending,
+    output: OutputBuffer,
     is_closed: bool,
 }
 
-struct Pending {
+/// Encoded packets that have not been written to the socket yet.
+struct OutputBuffer {
     version: Version,
     bytes: Vec<u8>,
 }
 
-impl Outbox for Pending {
+impl Outbox for OutputBuffer {
     fn has_room(&self) -> bool {
-        self.bytes.len() < PENDING_LIMIT
+        self.bytes.len() < MAX_OUTPUT_BYTES
     }
 
     fn send(&mut self, packet: &Packet<'_>) {
@@ -112,7 +112,7 @@ async fn serve(port: u16) {
         started: Instant::now(),
         limits: Limits::default(),
         router: RwLock::new(FilterIndex::new(7)),
-        sessions: AtomicU64::new(1),
+        next_session_number: AtomicU64::new(1),
     });
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let listener = listener.await.unwrap();
@@ -120,67 +120,68 @@ async fn serve(port: u16) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
         stream.set_nodelay(true).unwrap();
-        tokio::spawn(greet(Arc::clone(&broker), stream));
+        tokio::spawn(handle_connection(Arc::clone(&broker), stream));
     }
 }
 
-/// Reads the CONNECT, and answers it.
-async fn greet(broker: Arc<Broker>, stream: TcpStream) {
-    let (mut reading, writing) = stream.into_split();
+/// Completes the CONNECT handshake, spawns the writer task and reads until the connection closes.
+async fn handle_connection(broker: Arc<Broker>, stream: TcpStream) {
+    let (mut reader, writer) = stream.into_split();
     let mut input = Vec::new();
-    let (client, taken) = loop {
-        if reading.read_buf(&mut input).await.unwrap_or(0) == 0 {
+    let (client, connect_bytes) = loop {
+        if reader.read_buf(&mut input).await.unwrap_or(0) == 0 {
             return;
         }
-        let Ok(Split::Whole { frame, bytes }) = split(&input, READ_BYTES) else {
+        let Ok(Split::Complete { frame, bytes }) = split(&input, READ_BUFFER_BYTES) else {
             continue;
         };
         let connect = decode_connect(frame).unwrap();
-        let no_id = || ClientId::new("nobody").unwrap();
-        let opening = ConnectParams::negotiate(&connect, &broker.limits, no_id).unwrap();
+        let fallback_client_id = || ClientId::new("nobody").unwrap();
+        let params =
+            ConnectParams::negotiate(&connect, &broker.limits, fallback_client_id).unwrap();
         let version = connect.version;
-        let mut output = Pending {
+        let mut output = OutputBuffer {
             version,
             bytes: Vec::new(),
         };
-        output.send(&Packet::ConnAck(opening.connack(
+        output.send(&Packet::ConnAck(params.connack(
             false,
             None,
             &broker.limits,
         )));
-        let number = SessionNumber(broker.sessions.fetch_add(1, Ordering::Relaxed));
-        let session = Session::open(opening, number, broker.now());
+        let number = SessionNumber(broker.next_session_number.fetch_add(1, Ordering::Relaxed));
+        let session = Session::open(params, number, broker.now());
         let client = Client {
             version,
-            inner: Mutex::new(Inner {
+            state: Mutex::new(ClientState {
                 session,
                 output,
                 is_closed: false,
             }),
-            wake: Notify::new(),
+            wake_writer: Notify::new(),
         };
         break (Arc::new(client), bytes);
     };
-    input.drain(..taken);
-    client.wake.notify_one();
-    tokio::spawn(write_all(Arc::clone(&broker), Arc::clone(&client), writing));
-    read_all(&broker, &client, reading, input).await;
-    client.inner.lock().unwrap().is_closed = true;
-    client.wake.notify_one();
+    input.drain(..connect_bytes);
+    client.wake_writer.notify_one();
+    tokio::spawn(write_loop(Arc::clone(&broker), Arc::clone(&client), writer));
+    read_loop(&broker, &client, reader, input).await;
+    client.state.lock().unwrap().is_closed = true;
+    client.wake_writer.notify_one();
 }
 
-async fn read_all(
+async fn read_loop(
     broker: &Broker,
     client: &Arc<Client>,
-    mut reading: OwnedReadHalf,
+    mut reader: OwnedReadHalf,
     mut input: Vec<u8>,
 ) {
-    let mut cache = MatchCache::new(REMEMBERED_TOPICS);
-    let mut buffer = vec![0; READ_BYTES];
+    let mut cache = MatchCache::new(MATCH_CACHE_TOPICS);
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     loop {
-        let mut at = 0;
-        while let Ok(Split::Whole { frame, bytes }) = split(&input[at..], usize::MAX) {
-            at += bytes;
+        let mut offset = 0;
+        while let Ok(Split::Complete { frame, bytes }) = split(&input[offset..], usize::MAX) {
+            offset += bytes;
             let Ok(packet) = decode(client.version, frame) else {
                 return;
             };
@@ -188,40 +189,40 @@ async fn read_all(
                 return;
             }
         }
-        input.drain(..at);
-        // What the batch has given the client itself is written once.
-        if !client.inner.lock().unwrap().output.bytes.is_empty() {
-            client.wake.notify_one();
+        input.drain(..offset);
+        // Wake the writer once for all responses to this batch of packets.
+        if !client.state.lock().unwrap().output.bytes.is_empty() {
+            client.wake_writer.notify_one();
         }
-        match reading.read(&mut buffer).await {
-            Ok(read) if read > 0 => input.extend_from_slice(&buffer[..read]),
+        match reader.read(&mut buffer).await {
+            Ok(len) if len > 0 => input.extend_from_slice(&buffer[..len]),
             _ => return,
         }
     }
 }
 
-async fn write_all(broker: Arc<Broker>, client: Arc<Client>, mut writing: OwnedWriteHalf) {
+async fn write_loop(broker: Arc<Broker>, client: Arc<Client>, mut writer: OwnedWriteHalf) {
     let mut bytes = Vec::new();
     loop {
-        client.wake.notified().await;
+        client.wake_writer.notified().await;
         loop {
             {
-                let mut inner = client.inner.lock().unwrap();
-                let inner = &mut *inner;
-                if inner.output.bytes.is_empty() && inner.session.queued_messages() > 0 {
+                let mut state = client.state.lock().unwrap();
+                let state = &mut *state;
+                if state.output.bytes.is_empty() && state.session.queued_messages() > 0 {
                     let context = broker.context();
-                    let output = &mut inner.output;
-                    inner.session.handle(context, Input::Room, output);
+                    let output = &mut state.output;
+                    state.session.handle(context, Input::Writable, output);
                 }
-                std::mem::swap(&mut inner.output.bytes, &mut bytes);
-                if bytes.is_empty() && inner.is_closed {
+                std::mem::swap(&mut state.output.bytes, &mut bytes);
+                if bytes.is_empty() && state.is_closed {
                     return;
                 }
             }
             if bytes.is_empty() {
                 break;
             }
-            if writing.write_all(&bytes).await.is_err() {
+            if writer.write_all(&bytes).await.is_err() {
                 return;
             }
             bytes.clear();
@@ -241,22 +242,22 @@ impl Broker {
         }
     }
 
-    /// Says whether the client stays.
+    /// Handles one packet. Returns `false` if the connection should be closed.
     fn on_packet(
         &self,
         client: &Arc<Client>,
         packet: Packet<'_>,
         cache: &mut MatchCache<Subscriber>,
     ) -> bool {
-        let mut inner = client.inner.lock().unwrap();
-        let Inner {
+        let mut state = client.state.lock().unwrap();
+        let ClientState {
             session, output, ..
-        } = &mut *inner;
+        } = &mut *state;
         match session.handle(self.context(), Input::Packet(packet), output) {
             Output::Nothing | Output::Delivered { .. } => {}
-            Output::Publish(arrival) => {
-                drop(inner);
-                self.on_arrival(client, &arrival, cache);
+            Output::Publish(inbound) => {
+                drop(state);
+                self.route_publish(client, &inbound, cache);
             }
             Output::Subscribe(subscribe) => {
                 let mut router = self.router.write().unwrap();
@@ -279,14 +280,15 @@ impl Broker {
         true
     }
 
-    fn on_arrival(
+    /// Delivers a PUBLISH to all matching subscribers, then acknowledges it.
+    fn route_publish(
         &self,
         publisher: &Client,
-        arrival: &InboundPublish<'_>,
+        inbound: &InboundPublish<'_>,
         cache: &mut MatchCache<Subscriber>,
     ) {
-        let publish = &arrival.publish;
-        let traits = MessageMeta {
+        let publish = &inbound.publish;
+        let meta = MessageMeta {
             qos: publish.qos,
             retain: false,
             expires: MonotonicTime::NEVER,
@@ -294,41 +296,45 @@ impl Broker {
         };
         let mut properties = Vec::new();
         write_properties(&publish.properties, &mut properties);
-        let message = MessageRef::new(traits, arrival.topic(), &properties, publish.payload);
+        let message = MessageRef::new(meta, inbound.topic(), &properties, publish.payload);
         let router = self.router.read().unwrap();
-        let receivers = cache.get_or_compute(&router, message.topic, |found| {
-            router.for_each_match(message.topic, |all| found.extend_from_slice(all));
+        let receivers = cache.get_or_compute(&router, message.topic, |matches| {
+            router.for_each_match(message.topic, |subscribers| {
+                matches.extend_from_slice(subscribers);
+            });
         });
         for Subscriber { client, qos } in receivers {
-            let mut inner = client.inner.lock().unwrap();
-            let inner = &mut *inner;
-            let was_empty = inner.output.bytes.is_empty();
+            let mut state = client.state.lock().unwrap();
+            let state = &mut *state;
+            let was_empty = state.output.bytes.is_empty();
             let delivery = Delivery {
                 message: &message,
-                qos: message.traits.qos.min(*qos),
+                qos: message.meta.qos.min(*qos),
                 retain: false,
                 subscription_ids: &[],
                 group: None,
-                place: None,
-                loan: None,
-                is_repeated: false,
+                log_position: None,
+                lease: None,
+                is_redelivery: false,
             };
             let context = self.context();
             let input = Input::Delivery(delivery);
-            inner.session.handle(context, input, &mut inner.output);
+            state.session.handle(context, input, &mut state.output);
             if was_empty {
-                client.wake.notify_one();
+                client.wake_writer.notify_one();
             }
         }
         drop(router);
-        if let Some(ticket) = arrival.ticket {
-            let mut inner = publisher.inner.lock().unwrap();
-            let inner = &mut *inner;
-            let verdict = Ok(Accepted { is_matched: true });
-            let input = Input::Verdict(ticket, verdict);
-            inner
+        if let Some(ack_token) = inbound.ack_token {
+            let mut state = publisher.state.lock().unwrap();
+            let state = &mut *state;
+            let result = Ok(Accepted {
+                has_subscribers: true,
+            });
+            let input = Input::PublishResult(ack_token, result);
+            state
                 .session
-                .handle(self.context(), input, &mut inner.output);
+                .handle(self.context(), input, &mut state.output);
         }
     }
 }

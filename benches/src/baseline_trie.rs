@@ -1,9 +1,9 @@
-//! What the filter index is compared with: the trie one writes first.
+//! A naive topic filter trie, the baseline of the `filter_index` benchmark.
 
 use std::collections::HashMap;
 
-/// Every filter, with wildcards or without, in a trie with a `HashMap` in each
-/// node; `+` and `#` are keys like any other.
+/// A trie with a `HashMap` in each node. It holds all filters, with or without wildcards; `+` and
+/// `#` are ordinary keys.
 #[derive(Debug)]
 pub struct BaselineTrie<V> {
     children: HashMap<Box<str>, BaselineTrie<V>>,
@@ -20,10 +20,10 @@ impl<V> Default for BaselineTrie<V> {
 }
 
 impl<V> BaselineTrie<V> {
-    pub fn insert(&mut self, pattern: &str, value: V) {
+    pub fn insert(&mut self, filter: &str, value: V) {
         let mut node = self;
-        for level in pattern.split('/') {
-            // Not `entry`: that would allocate the key of every level.
+        for level in filter.split('/') {
+            // Avoid `entry`, which would allocate a key even for a level that exists.
             if !node.children.contains_key(level) {
                 node.children.insert(level.into(), Self::default());
             }
@@ -35,10 +35,15 @@ impl<V> BaselineTrie<V> {
         node.value = Some(value);
     }
 
-    /// Topics that begin with `$` are not in the comparison.
-    pub fn for_each_match(&self, topic: &str, found: &mut impl FnMut(&V)) {
-        if let Some(value) = self.children.get("#").and_then(|rest| rest.value.as_ref()) {
-            found(value);
+    /// Calls `on_match` for every filter that matches `topic`. The special rule for topics starting
+    /// with `$` is not implemented; the benchmark has no such topics.
+    pub fn for_each_match(&self, topic: &str, on_match: &mut impl FnMut(&V)) {
+        if let Some(value) = self
+            .children
+            .get("#")
+            .and_then(|wildcard| wildcard.value.as_ref())
+        {
+            on_match(value);
         }
         let (level, rest) = match topic.split_once('/') {
             Some((level, rest)) => (level, Some(rest)),
@@ -47,16 +52,21 @@ impl<V> BaselineTrie<V> {
         let branches = [self.children.get(level), self.children.get("+")];
         for child in branches.into_iter().flatten() {
             match rest {
-                Some(rest) => child.for_each_match(rest, found),
-                None => child.report(found),
+                Some(rest) => child.for_each_match(rest, on_match),
+                None => child.visit_last_level(on_match),
             }
         }
     }
 
-    fn report(&self, found: &mut impl FnMut(&V)) {
-        let rest = self.children.get("#").and_then(|rest| rest.value.as_ref());
-        for value in self.value.iter().chain(rest) {
-            found(value);
+    /// Visits the matches of a topic that ends at this node: its own value and that of its `#`
+    /// child.
+    fn visit_last_level(&self, on_match: &mut impl FnMut(&V)) {
+        let wildcard = self
+            .children
+            .get("#")
+            .and_then(|wildcard| wildcard.value.as_ref());
+        for value in self.value.iter().chain(wildcard) {
+            on_match(value);
         }
     }
 }

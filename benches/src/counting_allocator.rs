@@ -1,12 +1,12 @@
-//! Counts the bytes that are allocated.
+//! A global allocator that tracks live heap bytes, for benchmarks that measure memory usage.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 static LIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// The system's allocator with a count of the bytes that were asked for and not
-/// given back. What the system adds for itself is not counted.
+/// Wraps the system allocator and counts the bytes requested and not yet freed. The system
+/// allocator's own overhead is not counted.
 #[derive(Debug)]
 pub struct CountingAllocator;
 
@@ -16,31 +16,31 @@ impl CountingAllocator {
     }
 }
 
-// SAFETY: every call goes to `System` unchanged, which keeps the contract; the
-// count beside it touches no memory of the caller.
+// SAFETY: every call is forwarded unchanged to `System`, which upholds the contract. Updating the
+// counter does not touch the caller's memory.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller keeps the contract of `alloc`, passed on as it is.
-        let block = unsafe { System.alloc(layout) };
-        if !block.is_null() {
+        // SAFETY: the caller upholds the contract of `alloc`; the arguments are unchanged.
+        let ptr = unsafe { System.alloc(layout) };
+        if !ptr.is_null() {
             LIVE_BYTES.fetch_add(layout.size(), Ordering::Relaxed);
         }
-        block
+        ptr
     }
 
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
         LIVE_BYTES.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller keeps the contract of `dealloc`, passed on as it is.
-        unsafe { System.dealloc(block, layout) }
+        // SAFETY: the caller upholds the contract of `dealloc`; the arguments are unchanged.
+        unsafe { System.dealloc(ptr, layout) }
     }
 
-    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // SAFETY: the caller keeps the contract of `realloc`, passed on as it is.
-        let moved = unsafe { System.realloc(block, layout, new_size) };
-        if !moved.is_null() {
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        // SAFETY: the caller upholds the contract of `realloc`; the arguments are unchanged.
+        let new_ptr = unsafe { System.realloc(ptr, layout, new_size) };
+        if !new_ptr.is_null() {
             LIVE_BYTES.fetch_sub(layout.size(), Ordering::Relaxed);
             LIVE_BYTES.fetch_add(new_size, Ordering::Relaxed);
         }
-        moved
+        new_ptr
     }
 }

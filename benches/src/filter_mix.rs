@@ -1,11 +1,12 @@
-//! A million filters as a fleet of devices would make them.
+//! Deterministic generator of realistic IoT topic filters and topics, for benchmarks of topic
+//! matching.
 
 use std::collections::HashSet;
 
 const TENANTS: u64 = 100;
-const SITES: u64 = 100;
-const DEVICES: u64 = 100;
-const MEASURES: [&str; 16] = [
+const SITES_PER_TENANT: u64 = 100;
+const DEVICES_PER_SITE: u64 = 100;
+const METRICS: [&str; 16] = [
     "temperature",
     "humidity",
     "pressure",
@@ -24,37 +25,37 @@ const MEASURES: [&str; 16] = [
     "log",
 ];
 
-/// Filters and topics over `tenant/site/device/measure`: 100 tenants with 100
-/// sites with 100 devices with 16 measures. A million devices, most of which
-/// subscribe to one or two topics of their own, and services that watch a device
-/// or one measure of many. Names of devices are unique; all others are shared.
+/// Generates filters and topics of the form `tenant/site/device/metric`, for 100 tenants with 100
+/// sites of 100 devices with 16 metrics each. It models a million devices that mostly subscribe to
+/// one or two topics of their own, plus services that watch one device, or one metric of many
+/// devices. Device names are globally unique; the names at other levels repeat.
 ///
-/// Every filter has four levels and is different:
+/// All filters are distinct and have four levels:
 ///
 /// - 70 % have no wildcard
 /// - 10 % `tenant/site/device/+`
-/// - 5 % `tenant/site/+/measure`
-/// - 5 % `tenant/+/device/measure`
+/// - 5 % `tenant/site/+/metric`
+/// - 5 % `tenant/+/device/metric`
 /// - 10 % `tenant/site/device/#`
 #[derive(Debug)]
 pub struct FilterMix {
-    state: u64,
+    rng_state: u64,
 }
 
 impl FilterMix {
     pub fn new(seed: u64) -> Self {
-        Self { state: seed }
+        Self { rng_state: seed }
     }
 
-    /// Different filters, in random order.
+    /// Returns `count` distinct filters in random order.
     pub fn filters(&mut self, count: usize) -> Vec<String> {
         let mut seen = HashSet::with_capacity(count);
         let mut filters = Vec::with_capacity(count);
-        for number in 0..count {
-            // A form that is used up would never yield another, hence the shares
-            // above: the rarest has 160,000 filters.
+        for index in 0..count {
+            // This loop would never end once a shape is exhausted. The shape with the fewest
+            // distinct filters has 160,000, and makes up only 5 % of the mix.
             let filter = loop {
-                let filter = self.filter(number % 20);
+                let filter = self.random_filter(index % 20);
                 if seen.insert(filter.clone()) {
                     break filter;
                 }
@@ -65,46 +66,49 @@ impl FilterMix {
         filters
     }
 
-    /// Topics to publish to, in random order: every second has a subscriber of its
-    /// own among `filters`, the others are any of the fleet's.
+    /// Returns `count` random topics. Every second one equals a wildcard-free filter in `filters`;
+    /// the others are drawn from all possible topics.
     pub fn topics(&mut self, filters: &[String], count: usize) -> Vec<String> {
         let exact: Vec<&String> = filters
             .iter()
             .filter(|filter| !filter.contains(['+', '#']))
             .collect();
         (0..count)
-            .map(|number| match number % 2 {
-                0 => exact[self.below(exact.len() as u64) as usize].clone(),
-                _ => self.filter(0),
+            .map(|index| match index % 2 {
+                0 => exact[self.random_below(exact.len() as u64) as usize].clone(),
+                _ => self.random_filter(0),
             })
             .collect()
     }
 
-    fn filter(&mut self, form: usize) -> String {
-        let tenant = self.below(TENANTS);
-        let site = self.below(SITES);
-        let device = (tenant * SITES + site) * DEVICES + self.below(DEVICES);
-        let measure = MEASURES[self.below(MEASURES.len() as u64) as usize];
-        match form {
-            0..14 => format!("tenant-{tenant:02}/site-{site:02}/device-{device:06}/{measure}"),
+    /// Returns a random filter. `shape`, in `0..20`, selects the wildcard pattern; 0 has no
+    /// wildcard.
+    fn random_filter(&mut self, shape: usize) -> String {
+        let tenant = self.random_below(TENANTS);
+        let site = self.random_below(SITES_PER_TENANT);
+        let device = (tenant * SITES_PER_TENANT + site) * DEVICES_PER_SITE
+            + self.random_below(DEVICES_PER_SITE);
+        let metric = METRICS[self.random_below(METRICS.len() as u64) as usize];
+        match shape {
+            0..14 => format!("tenant-{tenant:02}/site-{site:02}/device-{device:06}/{metric}"),
             14 | 15 => format!("tenant-{tenant:02}/site-{site:02}/device-{device:06}/+"),
-            16 => format!("tenant-{tenant:02}/site-{site:02}/+/{measure}"),
-            17 => format!("tenant-{tenant:02}/+/device-{device:06}/{measure}"),
+            16 => format!("tenant-{tenant:02}/site-{site:02}/+/{metric}"),
+            17 => format!("tenant-{tenant:02}/+/device-{device:06}/{metric}"),
             _ => format!("tenant-{tenant:02}/site-{site:02}/device-{device:06}/#"),
         }
     }
 
     fn shuffle(&mut self, filters: &mut [String]) {
         for end in (1..filters.len()).rev() {
-            let other = self.below(end as u64 + 1) as usize;
+            let other = self.random_below(end as u64 + 1) as usize;
             filters.swap(end, other);
         }
     }
 
-    fn below(&mut self, limit: u64) -> u64 {
-        // splitmix64: two lines, and the same filters on every machine.
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.state ^ self.state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    fn random_below(&mut self, limit: u64) -> u64 {
+        // splitmix64: short, and produces the same filters on every machine.
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.rng_state ^ self.rng_state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         (mixed ^ mixed >> 31) % limit
     }

@@ -1,24 +1,25 @@
-//! The least that a codec for routes can do: lengths and bytes, read in order.
-//! It knows one command only, and checks nothing but the filter itself.
+//! A minimal hand-written codec for Raft batches, the baseline of the `codec` benchmark. It writes
+//! little-endian integers and length-prefixed strings, supports only `AddRoute` commands, and
+//! validates only the topic filter.
 
 use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
 use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::topic::filter::TopicFilter;
 
-/// Time, then for each request its origin, sequence and filters. Other commands
-/// than `AddRoute` are left out.
+/// Encodes the batch time, then each request's origin, sequence number and filters. Commands other
+/// than `AddRoute` are skipped.
 pub fn encode(batch: &Batch) -> Vec<u8> {
     let mut out = Vec::new();
-    put(&mut out, batch.time.get());
-    put(&mut out, batch.requests.len() as u64);
+    write_u64(&mut out, batch.time.get());
+    write_u64(&mut out, batch.requests.len() as u64);
     for request in &batch.requests {
-        put(&mut out, request.origin.node.get());
-        put(&mut out, request.origin.incarnation.get());
-        put(&mut out, request.sequence.get());
-        put(&mut out, request.commands.len() as u64);
+        write_u64(&mut out, request.origin.node.get());
+        write_u64(&mut out, request.origin.incarnation.get());
+        write_u64(&mut out, request.sequence.get());
+        write_u64(&mut out, request.commands.len() as u64);
         for command in &request.commands {
             if let Command::AddRoute { filter } = command {
-                put(&mut out, filter.as_str().len() as u64);
+                write_u64(&mut out, filter.as_str().len() as u64);
                 out.extend_from_slice(filter.as_str().as_bytes());
             }
         }
@@ -27,57 +28,62 @@ pub fn encode(batch: &Batch) -> Vec<u8> {
 }
 
 pub fn decode(bytes: &[u8]) -> Option<Batch> {
-    let mut rest = bytes;
-    let time = Timestamp::new(take(&mut rest)?);
-    let count = take(&mut rest)?;
+    let mut input = bytes;
+    let time = Timestamp::new(read_u64(&mut input)?);
+    let count = read_u64(&mut input)?;
     let requests = (0..count)
-        .map(|_| request(&mut rest))
+        .map(|_| read_request(&mut input))
         .collect::<Option<_>>()?;
     Some(Batch { time, requests })
 }
 
-/// Shows every filter without building anything.
-pub fn visit(bytes: &[u8], mut found: impl FnMut(&str)) -> Option<()> {
-    let mut rest = bytes;
-    let _time = take(&mut rest)?;
-    for _ in 0..take(&mut rest)? {
-        let _origin_and_sequence = (take(&mut rest)?, take(&mut rest)?, take(&mut rest)?);
-        for _ in 0..take(&mut rest)? {
-            found(text(&mut rest)?);
+/// Calls `on_filter` for every encoded filter, without allocating. Returns `None` if the input is
+/// malformed.
+pub fn visit(bytes: &[u8], mut on_filter: impl FnMut(&str)) -> Option<()> {
+    let mut input = bytes;
+    let _time = read_u64(&mut input)?;
+    for _ in 0..read_u64(&mut input)? {
+        let _origin_and_sequence = (
+            read_u64(&mut input)?,
+            read_u64(&mut input)?,
+            read_u64(&mut input)?,
+        );
+        for _ in 0..read_u64(&mut input)? {
+            on_filter(read_str(&mut input)?);
         }
     }
     Some(())
 }
 
-fn request(rest: &mut &[u8]) -> Option<Request> {
-    let node = NodeId::new(take(rest)?);
-    let incarnation = Incarnation::new(take(rest)?);
-    let sequence = Sequence::new(take(rest)?);
-    let count = take(rest)?;
-    let route = |_| {
-        let filter = TopicFilter::new(text(rest)?).ok()?;
+fn read_request(input: &mut &[u8]) -> Option<Request> {
+    let node = NodeId::new(read_u64(input)?);
+    let incarnation = Incarnation::new(read_u64(input)?);
+    let sequence = Sequence::new(read_u64(input)?);
+    let count = read_u64(input)?;
+    let read_route = |_| {
+        let filter = TopicFilter::new(read_str(input)?).ok()?;
         Some(Command::AddRoute { filter })
     };
     Some(Request {
         origin: Origin { node, incarnation },
         sequence,
-        commands: (0..count).map(route).collect::<Option<_>>()?,
+        commands: (0..count).map(read_route).collect::<Option<_>>()?,
     })
 }
 
-fn put(out: &mut Vec<u8>, number: u64) {
-    out.extend_from_slice(&number.to_le_bytes());
+fn write_u64(out: &mut Vec<u8>, value: u64) {
+    out.extend_from_slice(&value.to_le_bytes());
 }
 
-fn take(rest: &mut &[u8]) -> Option<u64> {
-    let (number, after) = rest.split_first_chunk()?;
-    *rest = after;
-    Some(u64::from_le_bytes(*number))
+fn read_u64(input: &mut &[u8]) -> Option<u64> {
+    let (value, tail) = input.split_first_chunk()?;
+    *input = tail;
+    Some(u64::from_le_bytes(*value))
 }
 
-fn text<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
-    let len = usize::try_from(take(rest)?).ok()?;
-    let (text, after) = rest.split_at_checked(len)?;
-    *rest = after;
+fn read_str<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
+    let len = usize::try_from(read_u64(input)?).ok()?;
+    let (text, tail) = input.split_at_checked(len)?;
+    *input = tail;
     std::str::from_utf8(text).ok()
 }

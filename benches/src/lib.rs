@@ -1,8 +1,14 @@
-//! What the micro-benches share (baselines, data and a counting allocator), and the
-//! load generator with what compares brokers by it.
+//! Benchmark tools for Quorate.
 //!
-//! Builds without the control plane, so that the generator builds fast; what needs more
-//! is a module of its bench.
+//! - `load`: the MQTT load generator behind `quorate-bench`.
+//! - `compare`: `quorate-compare`, which runs the load generator against several brokers.
+//! - `baseline_trie`, `hand_codec`: naive implementations that the micro-benchmarks compare
+//!   against.
+//! - `filter_mix`, `state_fixture`: generated input data.
+//! - `counting_allocator`: heap usage measurement.
+//!
+//! The library does not depend on the control plane, which keeps the load generator quick to build.
+//! Benchmark code that needs the control plane lives in `benches/support`.
 
 pub mod baseline_trie;
 pub mod compare;
@@ -10,4 +16,4 @@ pub mod counting_allocator;
 pub mod filter_mix;
 pub mod hand_codec;
 pub mod load;
-pub mod routes;
+pub mod state_fixture;

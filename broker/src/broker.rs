@@ -1,4 +1,5 @@
-//! A running broker.
+//! The handle to a running broker: binds the listeners, starts the reactor (event loop) threads,
+//! reloads users and certificates, and shuts down gracefully.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -17,42 +18,43 @@ use crate::control_plane::ControlPlane;
 use crate::listener::{Listener, ListenerError};
 use crate::mailbox::{Mailbox, ReactorEvent};
 use crate::metrics::Metrics;
-use crate::neighbours::Peers;
+use crate::peers::Peers;
 use crate::quic::QuicListener;
 use crate::reactor::{Clock, ListenerSocket, Reactor, WAKER};
-use crate::seat::{MAX_REACTORS, ReactorNumber};
+use crate::session_addr::{MAX_REACTORS, ReactorNumber};
 use crate::shared::Shared;
 
+/// A running MQTT broker. Stop it with [`drain`](Self::drain).
 pub struct Broker {
     shared: Arc<Shared>,
-    threads: Vec<JoinHandle<io::Result<()>>>,
-    /// The thread that checks passwords.
-    helper: Option<JoinHandle<()>>,
-    /// Those of QUIC, with their places among the configured ones.
-    quic: Vec<(usize, QuicListener)>,
+    reactor_threads: Vec<JoinHandle<io::Result<()>>>,
+    /// The thread that verifies passwords.
+    password_thread: Option<JoinHandle<()>>,
+    /// Each QUIC listener, with its index in the configuration.
+    quic_listeners: Vec<(usize, QuicListener)>,
     addresses: Vec<SocketAddr>,
 }
 
-/// A listener's socket, before anybody serves on it.
-enum Bound {
+/// A listener's socket, bound but not yet served.
+enum BoundSocket {
     Tcp(TcpListener),
     Udp(UdpSocket),
 }
 
-/// Why a broker does not serve.
+/// Why a broker failed to start.
 #[derive(Debug, Error)]
 pub enum StartError {
     #[error(transparent)]
     Listener(#[from] ListenerError),
     #[error(transparent)]
     Users(#[from] UserFileError),
-    #[error("the broker cannot be set up: {0}")]
+    #[error("failed to start the broker: {0}")]
     System(#[from] io::Error),
 }
 
 impl Broker {
-    /// Whether a broker could start with that, as far as files go: users and certificates.
-    pub fn check(config: &BrokerConfig) -> Result<(), StartError> {
+    /// Checks that the user file and certificates named in `config` can be loaded. Binds nothing.
+    pub fn validate_config(config: &BrokerConfig) -> Result<(), StartError> {
         Authenticator::new(&config.authentication)?;
         for listener in &config.listeners {
             Listener::new(listener.clone())?;
@@ -60,97 +62,111 @@ impl Broker {
         Ok(())
     }
 
-    /// Reads the users, binds all listeners and begins to serve, as the only node.
+    /// Loads the users, binds all listeners and starts serving as a single node.
     pub fn start(config: BrokerConfig, control: Arc<dyn ControlPlane>) -> Result<Self, StartError> {
-        Self::start_among(config, control, Peers::default())
+        Self::start_with_peers(config, control, Peers::default())
     }
 
-    /// The same as one of several nodes.
-    pub fn start_among(
+    /// Like [`start`](Self::start), but exchanges messages with other nodes through `peers`.
+    pub fn start_with_peers(
         config: BrokerConfig,
         control: Arc<dyn ControlPlane>,
-        neighbours: Peers,
+        peers: Peers,
     ) -> Result<Self, StartError> {
-        let doorkeeper = Authenticator::new(&config.authentication)?;
+        let authenticator = Authenticator::new(&config.authentication)?;
         let mut listeners = Vec::new();
         let mut sockets = Vec::new();
-        for (place, listener) in config.listeners.iter().enumerate() {
+        for (listener_index, listener) in config.listeners.iter().enumerate() {
             listeners.push(Listener::new(listener.clone())?);
-            sockets.push((place, Bound::to(listener)?));
+            sockets.push((listener_index, BoundSocket::bind(listener)?));
         }
         let addresses = sockets
             .iter()
             .map(|(_, socket)| socket.local_addr())
             .collect::<io::Result<_>>()?;
-        let (polls, mailboxes) = polls(config.threads)?;
-        let (among, clock) = (neighbours.clone(), Clock::start());
+        let (polls, mailboxes) = create_polls(config.threads)?;
+        let (shared_peers, clock) = (peers.clone(), Clock::start());
         let shared = Shared::new(
-            config, listeners, control, doorkeeper, mailboxes, among, clock,
+            config,
+            listeners,
+            control,
+            authenticator,
+            mailboxes,
+            shared_peers,
+            clock,
         );
         let shared = Arc::new(shared);
         let now = shared.clock.now();
         let mut listeners = Vec::new();
-        let mut datagrams = Vec::new();
-        for (place, socket) in sockets {
-            let rate = shared.listeners[place].config.max_connect_rate;
+        let mut udp_sockets = Vec::new();
+        for (listener_index, socket) in sockets {
+            let rate = shared.listeners[listener_index].config.max_connect_rate;
             match socket {
-                Bound::Tcp(socket) => listeners.push(ListenerSocket::new(socket, place, rate, now)),
-                Bound::Udp(socket) => datagrams.push((place, socket)),
+                BoundSocket::Tcp(socket) => {
+                    listeners.push(ListenerSocket::new(socket, listener_index, rate, now));
+                }
+                BoundSocket::Udp(socket) => udp_sockets.push((listener_index, socket)),
             }
         }
         let mut reactors = Vec::new();
-        for (number, poll) in polls.into_iter().enumerate() {
-            // The first one accepts for all.
+        for (index, poll) in polls.into_iter().enumerate() {
+            // The first reactor accepts TCP connections on behalf of all.
             let listeners = std::mem::take(&mut listeners);
-            let number = ReactorNumber::new(number);
-            reactors.push(Reactor::new(number, poll, Arc::clone(&shared), listeners)?);
+            let reactor = ReactorNumber::new(index);
+            reactors.push(Reactor::new(reactor, poll, Arc::clone(&shared), listeners)?);
         }
         let metrics = &shared.metrics;
         metrics.reactors.store(reactors.len(), Ordering::Relaxed);
         let mut quic = Vec::new();
-        for (place, socket) in datagrams {
-            quic.push((place, QuicListener::start(socket, &shared, place)?));
+        for (listener_index, socket) in udp_sockets {
+            quic.push((
+                listener_index,
+                QuicListener::start(socket, &shared, listener_index)?,
+            ));
         }
-        neighbours.attach(&shared);
-        let threads = reactors.into_iter().map(Reactor::spawn);
-        let threads = threads.collect::<io::Result<_>>()?;
+        peers.attach(&shared);
+        let reactor_threads = reactors.into_iter().map(Reactor::spawn);
+        let reactor_threads = reactor_threads.collect::<io::Result<_>>()?;
         let clock = shared.clock;
-        let helper = shared.doorkeeper.spawn_helper(move || clock.now())?;
+        let password_thread = shared
+            .authenticator
+            .spawn_password_worker(move || clock.now())?;
         Ok(Self {
             shared,
-            threads,
-            helper,
-            quic,
+            reactor_threads,
+            password_thread,
+            quic_listeners: quic,
             addresses,
         })
     }
 
-    /// Where the listeners are bound, in the order of the configuration.
+    /// Returns the bound address of each listener, in configuration order.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Reads the certificates of all listeners again, for connections that are made from
-    /// now on. If any of them is of no use, all listeners keep what they have.
+    /// Reloads the certificates of all listeners; only new connections use them. If any fails to
+    /// load, all listeners keep their current certificates.
     pub fn reload_certificates(&self) -> Result<(), ListenerError> {
         let mut replacements = Vec::new();
         for listener in &self.shared.listeners {
             let Some(tls) = listener.tls() else {
                 continue;
             };
-            let fresh = tls.read_again();
+            let reloaded = tls.load_from_files();
             let config = &listener.config;
-            let fresh = fresh.map_err(|error| ListenerError::certificates(config, error))?;
-            replacements.push((tls, fresh));
+            let reloaded = reloaded.map_err(|error| ListenerError::certificates(config, error))?;
+            replacements.push((tls, reloaded));
         }
-        for (tls, fresh) in replacements {
-            tls.replace(fresh);
+        for (tls, reloaded) in replacements {
+            tls.replace(reloaded);
         }
-        for (place, quic) in &self.quic {
-            let listener = &self.shared.listeners[*place];
+        for (listener_index, quic) in &self.quic_listeners {
+            let listener = &self.shared.listeners[*listener_index];
             if let Some(tls) = listener.tls() {
-                let used = quic.set_tls(&tls.current());
-                used.map_err(|error| ListenerError::certificates(&listener.config, error.into()))?;
+                let result = quic.set_tls(&tls.current());
+                result
+                    .map_err(|error| ListenerError::certificates(&listener.config, error.into()))?;
             }
         }
         Ok(())
@@ -160,57 +176,63 @@ impl Broker {
         &self.shared.metrics
     }
 
-    /// Reads the users again and returns how many there are. Those who are connected stay
-    /// until they have to show again who they are. On an error nothing changes.
+    /// Reloads the user file and returns the number of users. Connected clients are unaffected
+    /// until they re-authenticate. On error, nothing changes.
     pub fn reload_users(&self) -> Result<usize, UserFileError> {
-        self.shared.doorkeeper.reload_users()
+        self.shared.authenticator.reload_users()
     }
 
-    /// Whether all threads of the broker are there. One that has come to its end by itself
-    /// has found something that must not be: whoever runs the broker has to stop, and
-    /// [`drain`](Self::drain) says what it was.
+    /// Returns whether all broker threads are still running. A thread exits on its own only after a
+    /// fatal error. The caller must then shut down; [`drain`](Self::drain) reports the error.
     pub fn is_serving(&self) -> bool {
-        let is_there = |thread: &JoinHandle<_>| !thread.is_finished();
-        let helper = self.helper.as_ref();
-        self.threads.iter().all(is_there)
-            && helper.is_none_or(|helper| !helper.is_finished())
-            && self.quic.iter().all(|(_, quic)| !quic.is_finished())
+        let is_running = |thread: &JoinHandle<_>| !thread.is_finished();
+        let password_thread = self.password_thread.as_ref();
+        self.reactor_threads.iter().all(is_running)
+            && password_thread.is_none_or(|password_thread| !password_thread.is_finished())
+            && self
+                .quic_listeners
+                .iter()
+                .all(|(_, quic)| !quic.is_finished())
     }
 
-    /// Sends all clients away and returns when they are gone.
+    /// Disconnects all clients, flushes pending work and waits for all threads to exit.
     pub fn drain(self) -> io::Result<()> {
         self.metrics().is_draining.store(true, Ordering::Relaxed);
-        for (_, quic) in &self.quic {
-            quic.accept_no_more();
+        for (_, quic) in &self.quic_listeners {
+            quic.stop_accepting();
         }
         for mailbox in &self.shared.mailboxes {
-            mailbox.put(ReactorEvent::Drain);
+            mailbox.push(ReactorEvent::Drain);
         }
         let mut result = Ok(());
-        for thread in self.threads {
+        for thread in self.reactor_threads {
             result = result.and(join(thread));
         }
-        self.shared.propose_the_rest();
-        self.shared.send_the_rest();
-        // All are told first, so that they end together.
-        let quic: Vec<_> = self.quic.into_iter().map(|(_, quic)| quic.end()).collect();
+        self.shared.flush_proposals();
+        self.shared.flush_messages();
+        // Signal all QUIC listeners before joining any, so that they shut down in parallel.
+        let quic: Vec<_> = self
+            .quic_listeners
+            .into_iter()
+            .map(|(_, quic)| quic.shutdown())
+            .collect();
         for thread in quic {
             result = result.and(join(thread));
         }
-        self.shared.doorkeeper.close();
-        if let Some(helper) = self.helper {
-            join(helper);
+        self.shared.authenticator.close();
+        if let Some(password_thread) = self.password_thread {
+            join(password_thread);
         }
         result
     }
 }
 
-/// Connections that wait to be accepted; the system may allow fewer. All clients of a node that
-/// has died come at once, and who finds no place tries again a second later.
-const BACKLOG: i32 = 4_096;
+/// The length of the TCP accept queue; the kernel may cap it. It is large because all clients of a
+/// failed node reconnect at once, and a dropped SYN is only retried after a second.
+const LISTEN_BACKLOG: i32 = 4_096;
 
-/// One for each reactor, with the mailbox that wakes it.
-pub(crate) fn polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbox>)> {
+/// Creates a `Poll` for each reactor, together with the mailbox that wakes it.
+pub(crate) fn create_polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbox>)> {
     let polls = (0..reactors.clamp(1, MAX_REACTORS)).map(|_| {
         let poll = Poll::new()?;
         let mailbox = Mailbox::new(Waker::new(poll.registry(), WAKER)?);
@@ -219,9 +241,9 @@ pub(crate) fn polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbox>)> {
     polls.collect()
 }
 
-impl Bound {
-    fn to(listener: &ListenerConfig) -> Result<Self, ListenerError> {
-        let bound = match listener.carrier.is_quic() {
+impl BoundSocket {
+    fn bind(listener: &ListenerConfig) -> Result<Self, ListenerError> {
+        let bound = match listener.transport.is_quic() {
             true => UdpSocket::bind(listener.bind).map(Self::Udp),
             false => bind_tcp(listener.bind).map(Self::Tcp),
         };
@@ -242,7 +264,7 @@ impl Bound {
 
 fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = TcpListener::bind(address)?;
-    SockRef::from(&socket).listen(BACKLOG)?;
+    SockRef::from(&socket).listen(LISTEN_BACKLOG)?;
     Ok(socket)
 }
 

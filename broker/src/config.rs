@@ -1,4 +1,4 @@
-//! How a broker is set up.
+//! Broker configuration: listeners, authentication, limits and the shared subscription strategy.
 
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -10,64 +10,64 @@ use quorate_model::retained::RetainedQuota;
 use quorate_model::routing::affinity::Affinity;
 use quorate_mqtt::limits::Limits;
 
-use crate::carrier::ListenerTransport;
+use crate::listener_transport::ListenerTransport;
 
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
     pub listeners: Vec<ListenerConfig>,
     pub authentication: AuthenticationConfig,
     pub limits: Limits,
-    /// Of packets that have not come to their end, of all clients that are in together.
-    /// Above it, who holds most is sent away.
+    /// The total memory for partially received packets of all connected clients. Above it, the
+    /// client that buffers the most is disconnected.
     pub max_partial_packet_bytes: usize,
-    /// With and without a connection. With so many, no client comes in that has none
-    /// here and would leave one behind.
+    /// The maximum number of sessions on this node, online or offline. At the limit, a client that
+    /// needs a new session with a non-zero expiry interval is refused.
     pub max_sessions: usize,
-    /// Of all nodes of the cluster together.
-    pub retained_bound: RetainedQuota,
+    /// The cluster-wide limit on retained messages.
+    pub retained_quota: RetainedQuota,
     pub shared_strategy: SharedStrategy,
-    /// Whether the message log has messages of QoS 0 for sessions as well. The same on all nodes.
-    pub keeps_qos_0: bool,
-    /// How many reactors serve the clients.
+    /// Whether QoS 0 messages for persistent sessions are also stored in the message log. Must be
+    /// the same on all nodes.
+    pub keep_qos_0: bool,
+    /// The number of reactor (event loop) threads that serve clients.
     pub threads: usize,
-    /// Other servers, which clients of version 5 are told of that are sent away because
-    /// this one stops.
+    /// The Server Reference sent to MQTT 5 clients that are disconnected because this broker is
+    /// stopping.
     pub server_reference: Option<Box<str>>,
-    /// Keeps clients from choosing topics and ids that collide in hash tables.
+    /// Seeds the hash tables, so that clients cannot choose colliding topics or client IDs.
     pub hash_seed: u64,
-    /// How long clients have to take their last words when the broker stops.
+    /// How long clients get to receive their remaining packets when the broker stops.
     pub drain_timeout: Duration,
-    pub planted: ActiveMutant,
+    /// A deliberate bug to inject, for testing the consistency checkers. Debug builds only.
+    pub mutant: ActiveMutant,
 }
 
 #[derive(Clone, Debug)]
 pub struct ListenerConfig {
-    /// As it is configured: `tcp.default`.
+    /// The name in the configuration, such as `tcp.default`.
     pub name: String,
     pub bind: SocketAddr,
     pub max_connections: usize,
-    /// New connections in a second; more of them wait to be accepted. None is no limit,
-    /// here as below.
+    /// New connections per second; the excess waits in the accept queue. `None` is unlimited.
     pub max_connect_rate: Option<NonZeroU32>,
-    /// From the accepted socket to a complete CONNECT, the proxy's header and the
-    /// handshakes of TLS and WebSocket included; and to the end of what has to be shown
-    /// after it.
+    /// The time allowed from accepting a socket to a complete CONNECT. It includes the PROXY
+    /// header, the TLS and WebSocket handshakes, and any authentication exchange after CONNECT.
     pub first_packet_timeout: Duration,
-    /// Bytes in a second from one connection; what is above waits unread.
+    /// Bytes per second read from one connection; the excess stays unread. `None` is unlimited.
     pub max_bytes_rate: Option<NonZeroU64>,
-    /// PUBLISH in a second from one connection; what is above waits.
+    /// PUBLISH packets per second from one connection; the excess is delayed. `None` is unlimited.
     pub max_messages_rate: Option<NonZeroU32>,
-    pub carrier: ListenerTransport,
+    pub transport: ListenerTransport,
 }
 
-/// Who may come in.
+/// How clients are authenticated.
 #[derive(Clone, Debug)]
 pub struct AuthenticationConfig {
-    /// Whether clients may come in without saying who they are.
+    /// Whether clients may connect without credentials.
     pub allow_anonymous: bool,
-    /// The file with the users, for SCRAM-SHA-256 and for plain passwords; its form is
-    /// that of [`user_line`](crate::user_line). Without it nobody can show who he is,
-    /// and a user name means nothing.
+    /// The user file for SCRAM-SHA-256 and plain password authentication, in the format of
+    /// [`user_line`](crate::user_line). Without it no password can be verified, and user names are
+    /// ignored.
     pub scram_users: Option<PathBuf>,
 }
 
@@ -80,26 +80,27 @@ impl Default for AuthenticationConfig {
     }
 }
 
-/// Which member of a group gets a message.
+/// How to choose which member of a shared subscription receives a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SharedStrategy {
     Random,
     #[default]
     RoundRobin,
-    /// The same for as long as it is there.
+    /// The same member for as long as it stays connected.
     Sticky,
-    /// One on the publisher's node, and among those in turn.
+    /// Prefers members on the publisher's node, round-robin among them.
     Local,
     HashClientId,
     HashTopic,
 }
 
 impl SharedStrategy {
-    /// Whether it matters which member gets a message.
-    pub(crate) const fn is_bound(self) -> bool {
+    /// Returns whether the strategy ties a message to a particular member.
+    pub(crate) const fn has_affinity(self) -> bool {
         self.affinity().is_some()
     }
 
+    /// Returns the key by which messages are tied to a member, if the strategy has one.
     pub(crate) const fn affinity(self) -> Option<Affinity> {
         match self {
             Self::HashClientId => Some(Affinity::Publisher),

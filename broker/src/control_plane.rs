@@ -1,4 +1,6 @@
-//! What the data plane wants of the cluster. Both roles of a node fulfil it.
+//! The broker's interface to the cluster: proposing commands, reading the replicated state and
+//! accessing the message log. It is implemented both for cores (Raft members) and for replicants
+//! (nodes that only replicate the state).
 
 use quorate_model::ids::Revision;
 use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
@@ -7,81 +9,83 @@ use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use thiserror::Error;
 
-/// The way to what the cluster agreed on.
+/// Access to the replicated cluster state and the message log.
 pub trait ControlPlane: Send + Sync + 'static {
-    /// Has the commands committed and applied in their order, after all that the same
-    /// caller proposed before, and then calls `done`, from any thread. `done` is called
-    /// once for every call, in the order of the calls. While the cluster cannot decide, that
-    /// takes as long as it takes.
+    /// Commits and applies `commands` in order, after everything the same caller proposed before,
+    /// then calls `done` from any thread. `done` is called exactly once per call, in call order.
+    /// There is no timeout: without a quorum, the call stays pending.
     fn propose(&self, commands: Vec<Command>, done: ProposalCallback);
 
-    /// Looks at what this node knows, under a lock: it must be quick.
-    fn view(&self, look: &mut dyn FnMut(&ClusterView));
+    /// Calls `read` with this node's view of the cluster state. A lock is held meanwhile, so `read`
+    /// must be quick.
+    fn view(&self, read: &mut dyn FnMut(&ClusterView));
 
-    /// Calls `then` when all nodes that serve clients have heeded what was decided up to
-    /// there, or have been waited for long enough, and says whether they have. From any
-    /// thread.
-    fn when_heeded(
+    /// Calls `done`, from any thread, with `true` once every node that serves clients has applied
+    /// `revision`, or with `false` if `wait` runs out first.
+    fn when_visible(
         &self,
         revision: Revision,
-        patience: VisibilityWait,
-        then: Box<dyn FnOnce(bool) + Send>,
+        wait: VisibilityWait,
+        done: Box<dyn FnOnce(bool) + Send>,
     );
 
-    /// Has the commands written to a shard of the message log, and then calls `done`, from any
-    /// thread. For each shard there is one call at a time. Only for a view that says how the log
-    /// is divided.
+    /// Commits `commands` to a shard of the message log, then calls `done` from any thread. At most
+    /// one call per shard may be in flight, and only once the view has the log's shard layout.
     fn write_log(&self, _shard: u8, _commands: Vec<Command>, done: ProposalCallback) {
-        done(Err(no_log()));
+        done(Err(no_log_error()));
     }
 
-    /// Reads what has come to a shard, and then calls `done`, from any thread.
+    /// Reads messages from a shard of the message log, then calls `done` from any thread.
     fn read_log(&self, _read: LogRead, done: ReadCallback) {
-        done(Err(no_log()));
+        done(Err(no_log_error()));
     }
 
-    /// Asks for messages of a group that has members here, and then calls `done`, from any thread.
-    fn take_for_group(&self, _wish: GroupFetch, done: AssignmentCallback) {
-        done(Err(no_log()));
+    /// Fetches messages from the log for a shared subscription with members on this node, then
+    /// calls `done` from any thread.
+    fn fetch_for_group(&self, _fetch: GroupFetch, done: AssignmentCallback) {
+        done(Err(no_log_error()));
     }
 }
 
-/// How long nodes are waited for that do not heed what was decided.
+/// How long to wait for nodes that have not yet applied a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VisibilityWait {
-    /// For a moment, as configured.
+    /// Up to a short, configured timeout.
     Brief,
-    /// Until the cluster gives them up.
-    Lasting,
+    /// Until their leases expire and the leader marks them down.
+    UntilLeaseExpiry,
 }
 
-fn no_log() -> Unavailable {
+fn no_log_error() -> Unavailable {
     Unavailable {
-        why: String::from("there is no message log"),
+        reason: String::from("the message log is not available"),
     }
 }
 
-/// Takes what was read.
+/// Receives the result of [`ControlPlane::read_log`].
 pub type ReadCallback = Box<dyn FnOnce(Result<MessageBatch, Unavailable>) + Send>;
 
-/// Takes what there is for a group. None if the log has nothing for it.
+/// Receives the messages assigned to this node for a shared subscription, or `None` if the log
+/// stores nothing for that subscription.
 pub type AssignmentCallback = Box<dyn FnOnce(Result<Option<Assignment>, Unavailable>) + Send>;
 
-/// Takes what became of the commands.
+/// Receives the outcome of a proposal.
 pub type ProposalCallback = Box<dyn FnOnce(Result<Committed, Unavailable>) + Send>;
 
-/// The commands took effect.
+/// The outcome of a proposal that was committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
     pub revision: Revision,
-    /// One for each command.
+    /// One reply per command, in the same order.
     pub replies: Vec<Reply>,
 }
 
-/// This life of the node is over, or has not begun; or it was asked for more than a proposal may
-/// have, which a broker never does. The commands may have been committed or not.
+/// A request failed with an unknown outcome: its commands may or may not have been committed.
+///
+/// This happens when the node has not joined the cluster yet or its incarnation has ended. It also
+/// happens for an oversized proposal, which the broker never sends.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("the cluster did not take it: {why}")]
+#[error("cluster request failed: {reason}")]
 pub struct Unavailable {
-    pub why: String,
+    pub reason: String,
 }

@@ -1,56 +1,62 @@
-//! What has to be looked at later, in the order of time.
+//! The timer queue of one reactor (broker thread), with deadlines rounded up to coarse ticks.
 
 use std::collections::BTreeMap;
 
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::time::MonotonicTime;
 
 use crate::connection::ConnectionKey;
 use crate::session_table::SessionKey;
 
-/// Times are rounded up to this: what comes together is looked at together.
+/// Deadlines are rounded up to a multiple of this, so that nearby timers expire together.
 const TICK_MS: u64 = 64;
 
-/// Who is looked at. It may have gone, or have nothing to do yet: nothing is ever taken
-/// out, so that a client that is heard every second costs nothing here.
+/// What to check when a deadline passes.
+///
+/// Timers are never cancelled, so activity that postpones a deadline costs nothing here. The
+/// handler must expect that the timer's subject is gone or has nothing to do yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timer {
+    /// A connection's timeout, such as the wait for its CONNECT.
     Connection(ConnectionKey),
-    /// With the low half of the session's number: another one in its place that has the
-    /// same is looked at for nothing, once in a very long time.
+    /// A session's timeout. Carries the low 32 bits of the session number to detect reuse of the
+    /// key; a rare collision only causes a harmless extra check.
     Session(SessionKey, u32),
-    /// The same for a session that gets what has come while its client was away.
-    Returning(SessionKey, u32),
-    /// A connection that has sent faster than it may.
-    Paced(ConnectionKey),
+    /// Ends a resumed session's wait for its offline messages from all log shards. The fields are
+    /// as for `Session`.
+    ResumeMerge(SessionKey, u32),
+    /// Resumes reading from a connection that exceeded its rate limit.
+    RateLimit(ConnectionKey),
     /// A connection whose client has gone while packets were still queued.
     DeferredClose(ConnectionKey),
     /// A connection whose socket has failed and whose remaining input is still being read.
     FailedSocket(ConnectionKey),
-    /// A listener that has accepted faster than it may, by its place on the reactor.
+    /// Resumes accepting on a listener that exceeded its connection rate. Holds the listener's
+    /// index in this reactor.
     Listener(u16),
-    /// A client whose session another node was to leave.
-    Served(ConnectionKey),
-    /// What the cluster did not take note of yet.
-    Unannounced,
-    /// How far sessions are in the message log that have got something out of it.
-    Progress,
-    /// And the others.
-    Laggards,
-    /// Groups that have messages out of the message log.
-    Groups,
+    /// Ends a connecting client's wait for another node to hand over its session.
+    SessionHandover(ConnectionKey),
+    /// Retries registering the clients and routes that the cluster has not confirmed.
+    ResyncRetry,
+    /// Commits the message log cursors of persistent sessions that have received messages.
+    Checkpoint,
+    /// Commits the cursors of persistent sessions that have received nothing, which happens less
+    /// often.
+    IdleCheckpoint,
+    /// Polls the message log for shared subscriptions.
+    GroupFetch,
 }
 
-/// There is one for each connection and one for each session.
+/// Keep timers small: there is one per connection and one per session.
 const _: () = assert!(size_of::<Timer>() <= 12);
 
 impl Timer {
-    pub(crate) const fn session(key: SessionKey, number: SessionNumber) -> Self {
-        Self::Session(key, number.0 as u32)
+    pub(crate) const fn session(key: SessionKey, session_number: SessionNumber) -> Self {
+        Self::Session(key, session_number.0 as u32)
     }
 
-    pub(crate) const fn returning(key: SessionKey, number: SessionNumber) -> Self {
-        Self::Returning(key, number.0 as u32)
+    pub(crate) const fn resume_merge(key: SessionKey, session_number: SessionNumber) -> Self {
+        Self::ResumeMerge(key, session_number.0 as u32)
     }
 }
 
@@ -60,17 +66,17 @@ pub(crate) struct Deadlines {
 }
 
 impl Deadlines {
-    pub(crate) fn add(&mut self, at: MonotonicTime, subject: Timer) {
-        let tick = at.millis().div_ceil(TICK_MS);
-        self.by_tick.entry(tick).or_default().push(subject);
+    pub(crate) fn add(&mut self, deadline: MonotonicTime, timer: Timer) {
+        let tick = deadline.millis().div_ceil(TICK_MS);
+        self.by_tick.entry(tick).or_default().push(timer);
     }
 
-    pub(crate) fn next(&self) -> Option<MonotonicTime> {
+    pub(crate) fn next_deadline(&self) -> Option<MonotonicTime> {
         let (tick, _) = self.by_tick.first_key_value()?;
         Some(MonotonicTime::from_millis(tick.saturating_mul(TICK_MS)))
     }
 
-    /// All of one tick that has passed.
+    /// Removes and returns the timers of the earliest tick, if that tick has passed.
     pub(crate) fn take_expired(&mut self, now: MonotonicTime) -> Option<Vec<Timer>> {
         let first = self.by_tick.first_entry()?;
         (first.key().saturating_mul(TICK_MS) <= now.millis()).then(|| first.remove())
@@ -81,36 +87,39 @@ impl Deadlines {
 mod tests {
     use super::*;
 
-    fn subject(place: u32) -> Timer {
-        Timer::Connection(ConnectionKey { place, tenant: 0 })
+    fn timer(index: u32) -> Timer {
+        Timer::Connection(ConnectionKey {
+            slot: index,
+            generation: 0,
+        })
     }
 
     #[test]
-    fn nothing_is_looked_at_before_its_time_and_all_of_a_tick_together() {
+    fn timers_expire_together_per_tick_and_never_early() {
         let mut deadlines = Deadlines::default();
-        assert_eq!(deadlines.next(), None);
-        deadlines.add(MonotonicTime::from_millis(1_000), subject(1));
-        deadlines.add(MonotonicTime::from_millis(1_001), subject(2));
-        deadlines.add(MonotonicTime::from_millis(5_000), subject(3));
-        let first = deadlines.next().unwrap();
+        assert_eq!(deadlines.next_deadline(), None);
+        deadlines.add(MonotonicTime::from_millis(1_000), timer(1));
+        deadlines.add(MonotonicTime::from_millis(1_001), timer(2));
+        deadlines.add(MonotonicTime::from_millis(5_000), timer(3));
+        let first = deadlines.next_deadline().unwrap();
         assert!(first >= MonotonicTime::from_millis(1_000));
         assert!(first.millis() < 1_000 + TICK_MS);
         let before = MonotonicTime::from_millis(first.millis() - 1);
         assert_eq!(deadlines.take_expired(before), None);
         let expired = deadlines.take_expired(first);
-        assert_eq!(expired, Some(vec![subject(1), subject(2)]));
+        assert_eq!(expired, Some(vec![timer(1), timer(2)]));
         assert_eq!(deadlines.take_expired(first), None);
         assert_eq!(
             deadlines.take_expired(MonotonicTime::from_millis(6_000)),
-            Some(vec![subject(3)])
+            Some(vec![timer(3)])
         );
-        assert_eq!(deadlines.next(), None);
+        assert_eq!(deadlines.next_deadline(), None);
     }
 
     #[test]
-    fn never_is_never() {
+    fn timer_set_to_never_does_not_expire() {
         let mut deadlines = Deadlines::default();
-        deadlines.add(MonotonicTime::NEVER, subject(1));
+        deadlines.add(MonotonicTime::NEVER, timer(1));
         assert_eq!(
             deadlines.take_expired(MonotonicTime::from_millis(1 << 60)),
             None

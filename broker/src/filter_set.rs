@@ -1,66 +1,66 @@
-//! The filters that one session has subscribed to.
+//! A memory-efficient sorted set of the topic filters to which one session is subscribed.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use quorate_model::topic::filter::TopicFilter;
 
-/// From here on inserting takes a tree, which needs half as much again: nodes that were
-/// filled in order are half empty.
-const FEW: usize = 1_024;
-/// By which part of itself a vector grows: with what it takes in advance by itself, it
-/// would be half empty as well.
-const GROWTH: usize = 16;
-/// What the filters that are shared with others begin with.
-const SHARED: &str = "$share/";
+/// Above this many filters the set switches to a B-tree, for fast insertion. The tree needs about
+/// 50% more memory, because nodes filled in order stay half empty.
+const MAX_VEC_LEN: usize = 1_024;
+/// The vector grows by its length divided by this. The default doubling would leave up to half of
+/// it unused.
+const GROWTH_DIVISOR: usize = 16;
+/// The prefix of shared subscription filters.
+const SHARE_PREFIX: &str = "$share/";
 
 #[derive(Debug)]
 pub(crate) struct FilterSet {
     filters: Filters,
-    /// Of all their texts.
+    /// The total length of all filters.
     bytes: usize,
 }
 
-/// In the order of their texts. Most sessions have a few, for which the first node of a
-/// tree would take many times the room.
+/// The filters in lexicographic order. Most sessions have only a few, for which even one B-tree
+/// node would take many times the memory.
 #[derive(Debug)]
 enum Filters {
-    Few(Vec<TopicFilter>),
+    Sorted(Vec<TopicFilter>),
     #[expect(
         clippy::box_collection,
-        reason = "it keeps the set as small as a vector"
+        reason = "boxing keeps the enum as small as a `Vec`"
     )]
-    Many(Box<BTreeSet<TopicFilter>>),
+    Tree(Box<BTreeSet<TopicFilter>>),
 }
 
 impl FilterSet {
     pub(crate) const fn new() -> Self {
         Self {
-            filters: Filters::Few(Vec::new()),
+            filters: Filters::Sorted(Vec::new()),
             bytes: 0,
         }
     }
 
     pub(crate) fn len(&self) -> usize {
         match &self.filters {
-            Filters::Few(filters) => filters.len(),
-            Filters::Many(filters) => filters.len(),
+            Filters::Sorted(filters) => filters.len(),
+            Filters::Tree(filters) => filters.len(),
         }
     }
 
-    /// What their texts come to.
+    /// Returns the total length of all filters.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
     pub(crate) fn contains(&self, filter: &TopicFilter) -> bool {
         match &self.filters {
-            Filters::Few(filters) => filters.binary_search(filter).is_ok(),
-            Filters::Many(filters) => filters.contains(filter),
+            Filters::Sorted(filters) => filters.binary_search(filter).is_ok(),
+            Filters::Tree(filters) => filters.contains(filter),
         }
     }
 
-    /// Does nothing if it is there.
+    /// Adds `filter` unless it is already present.
     pub(crate) fn insert(&mut self, filter: TopicFilter) {
         let bytes = filter.as_str().len();
         if self.filters.insert(filter) {
@@ -68,85 +68,91 @@ impl FilterSet {
         }
     }
 
-    /// Says whether it was there.
+    /// Returns whether `filter` was present.
     pub(crate) fn remove(&mut self, filter: &TopicFilter) -> bool {
-        let was_there = self.filters.remove(filter);
-        if was_there {
+        let was_present = self.filters.remove(filter);
+        if was_present {
             self.bytes -= filter.as_str().len();
         }
-        was_there
+        was_present
     }
 
-    /// All of them, which are gone from here.
+    /// Removes and returns all filters.
     pub(crate) fn take(&mut self) -> Vec<TopicFilter> {
         match std::mem::replace(self, Self::new()).filters {
-            Filters::Few(filters) => filters,
-            Filters::Many(filters) => filters.into_iter().collect(),
+            Filters::Sorted(filters) => filters,
+            Filters::Tree(filters) => filters.into_iter().collect(),
         }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &TopicFilter> {
-        let (few, many) = match &self.filters {
-            Filters::Few(filters) => (Some(filters.iter()), None),
-            Filters::Many(filters) => (None, Some(filters.iter())),
+        let (vec_iter, tree_iter) = match &self.filters {
+            Filters::Sorted(filters) => (Some(filters.iter()), None),
+            Filters::Tree(filters) => (None, Some(filters.iter())),
         };
-        few.into_iter().flatten().chain(many.into_iter().flatten())
+        vec_iter
+            .into_iter()
+            .flatten()
+            .chain(tree_iter.into_iter().flatten())
     }
 
-    /// Those that are shared with others. They lie together.
+    /// Returns the shared subscription filters, which are adjacent in the sort order.
     pub(crate) fn shared(&self) -> impl Iterator<Item = &TopicFilter> {
-        let (few, many) = match &self.filters {
-            Filters::Few(filters) => {
-                let first = filters.partition_point(|filter| filter.as_str() < SHARED);
+        let (vec_iter, tree_iter) = match &self.filters {
+            Filters::Sorted(filters) => {
+                let first = filters.partition_point(|filter| filter.as_str() < SHARE_PREFIX);
                 (Some(filters[first..].iter()), None)
             }
-            Filters::Many(filters) => {
-                let from = (Bound::Included(SHARED), Bound::Unbounded);
-                (None, Some(filters.range::<str, _>(from)))
+            Filters::Tree(filters) => {
+                let range = (Bound::Included(SHARE_PREFIX), Bound::Unbounded);
+                (None, Some(filters.range::<str, _>(range)))
             }
         };
-        let from_first = few.into_iter().flatten().chain(many.into_iter().flatten());
+        let from_first = vec_iter
+            .into_iter()
+            .flatten()
+            .chain(tree_iter.into_iter().flatten());
         from_first.take_while(|filter| filter.share_group().is_some())
     }
 }
 
 impl Filters {
-    /// Says whether it is new.
+    /// Returns whether `filter` was newly added.
     fn insert(&mut self, filter: TopicFilter) -> bool {
         match self {
-            Self::Few(filters) => {
-                let Err(at) = filters.binary_search(&filter) else {
+            Self::Sorted(filters) => {
+                let Err(index) = filters.binary_search(&filter) else {
                     return false;
                 };
-                if filters.len() < FEW {
+                if filters.len() < MAX_VEC_LEN {
                     if filters.len() == filters.capacity() {
-                        filters.reserve_exact(1 + filters.len() / GROWTH);
+                        filters.reserve_exact(1 + filters.len() / GROWTH_DIVISOR);
                     }
-                    filters.insert(at, filter);
+                    filters.insert(index, filter);
                 } else {
-                    let mut many: BTreeSet<_> = std::mem::take(filters).into_iter().collect();
-                    many.insert(filter);
-                    *self = Self::Many(Box::new(many));
+                    let mut tree: BTreeSet<_> = std::mem::take(filters).into_iter().collect();
+                    tree.insert(filter);
+                    *self = Self::Tree(Box::new(tree));
                 }
                 true
             }
-            Self::Many(filters) => filters.insert(filter),
+            Self::Tree(filters) => filters.insert(filter),
         }
     }
 
     fn remove(&mut self, filter: &TopicFilter) -> bool {
         match self {
-            Self::Few(filters) => {
-                let Ok(at) = filters.binary_search(filter) else {
+            Self::Sorted(filters) => {
+                let Ok(index) = filters.binary_search(filter) else {
                     return false;
                 };
-                filters.remove(at);
+                filters.remove(index);
                 if filters.len() < filters.capacity() / 2 {
                     filters.shrink_to_fit();
                 }
                 true
             }
-            Self::Many(filters) => filters.remove(filter),
+            Self::Tree(filters) => filters.remove(filter),
         }
     }
 }
@@ -169,20 +175,20 @@ mod tests {
     }
 
     #[test]
-    fn it_is_small() {
+    fn set_takes_32_bytes() {
         assert_eq!(size_of::<FilterSet>(), 32);
     }
 
     proptest! {
         #[test]
-        fn agrees_with_a_tree(
+        fn behaves_like_btree_set(
             steps in prop::collection::vec((prop::bool::weighted(0.2), 0_u16..5_000), 0..2_000),
         ) {
             let mut set = FilterSet::new();
             let mut tree = BTreeSet::new();
-            for (removes, number) in steps {
+            for (is_remove, number) in steps {
                 let filter = filter(number);
-                if removes {
+                if is_remove {
                     prop_assert_eq!(set.remove(&filter), tree.remove(&filter));
                 } else {
                     set.insert(filter.clone());

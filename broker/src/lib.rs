@@ -1,50 +1,66 @@
-//! The data plane: listeners, connections, sessions of this node's clients, routing.
+//! The MQTT broker of one Quorate node: listeners, client connections, sessions and message
+//! routing.
+//!
+//! Start one with [`Broker::start`] and a [`BrokerConfig`]. Clients are served by *reactors*:
+//! event-loop threads that each own a share of the connections and sessions. The crate does no
+//! consensus itself. It reaches the replicated cluster state and the message log through the
+//! [`ControlPlane`] trait, and forwards messages to other nodes through [`Peers`].
+//! [`SteppedBroker`] runs the same reactors without threads, for the simulator.
+//!
+//! | Subject | Main modules |
+//! | --- | --- |
+//! | Setup | `broker`, `config`, `metrics` |
+//! | Client connections | `listener`, `connection`, `tls`, `quic`, `websocket`, `authentication` |
+//! | Event loop | `reactor`, `mailbox`, `deadlines`, `shared` |
+//! | Sessions | `session_table`, `persistent_session`, `resume_merge`, `message_log` |
+//! | Delivery | `routing`, `peers`, `retained_cursor`, `pending_retained` |
+//! | Cluster state | `control_plane`, `proposals` |
 
-mod arrivals;
 mod authentication;
-mod banned;
+mod ban_set;
 mod broker;
-mod carrier;
 mod config;
 mod connection;
 mod control_plane;
 mod deadlines;
 mod filter_set;
-mod kept_session;
+mod in_flight_commands;
 mod listener;
+mod listener_transport;
+mod log_throttle;
 mod mailbox;
 mod message_log;
 mod metrics;
-mod neighbours;
-mod places;
+mod partial_packets;
+mod peers;
+mod pending_retained;
+mod persistent_session;
 mod proposals;
 pub mod proxy_protocol;
 mod quic;
 mod reactor;
-mod remark;
-mod replay;
-mod returning;
+mod resume_merge;
+mod retained_cursor;
 mod routing;
-mod seat;
+mod session_addr;
 mod session_table;
 mod shared;
+mod slab;
+mod stepped_broker;
 mod tls;
 mod token_bucket;
-mod turns;
-mod undecided;
-mod unfinished;
 pub mod websocket;
 
-pub use authentication::{LineFault, TextFault, UserFileError, UserLineError, user_line};
+pub use authentication::{LineError, TextError, UserFileError, UserLineError, user_line};
 pub use broker::{Broker, StartError};
-pub use carrier::{ListenerTransport, WebSocketConfig};
 pub use config::{AuthenticationConfig, BrokerConfig, ListenerConfig, SharedStrategy};
 pub use control_plane::{
     AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, Unavailable,
     VisibilityWait,
 };
 pub use listener::ListenerError;
+pub use listener_transport::{ListenerTransport, WebSocketConfig};
 pub use metrics::Metrics;
-pub use neighbours::{Peers, ServingLease};
+pub use peers::{Peers, ServingLease};
+pub use stepped_broker::SteppedBroker;
 pub use tls::{CertificateError, ClientCertificates, TlsConfig, TlsVersion};
-pub use turns::SteppedBroker;

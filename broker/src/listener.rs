@@ -1,16 +1,17 @@
-//! What the reactors share of one listener.
+//! The state of one MQTT listener that all broker threads share: its configuration, TLS
+//! certificates and connection count.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::time::MonotonicTime;
 use thiserror::Error;
 
-use crate::carrier::WebSocketConfig;
 use crate::config::ListenerConfig;
-use crate::connection::{LayersPlan, RateLimiter};
+use crate::connection::{LayersBuilder, RateLimiter};
+use crate::listener_transport::WebSocketConfig;
 use crate::tls::{CertificateError, ReloadableTls};
 
 #[derive(Debug)]
@@ -21,10 +22,10 @@ pub(crate) struct Listener {
     connections: AtomicUsize,
 }
 
-/// Why a listener cannot be opened.
+/// Why a listener could not be started or its certificates reloaded.
 #[derive(Debug, Error)]
 pub enum ListenerError {
-    #[error("listener {name}: {address} cannot be bound: {source}")]
+    #[error("listener {name}: failed to bind {address}: {source}")]
     Bind {
         name: String,
         address: SocketAddr,
@@ -48,8 +49,8 @@ impl ListenerError {
 
 impl Listener {
     pub(crate) fn new(config: ListenerConfig) -> Result<Self, ListenerError> {
-        let websocket = config.carrier.websocket();
-        let tls = config.carrier.tls();
+        let websocket = config.transport.websocket();
+        let tls = config.transport.tls();
         let tls = tls.map(|tls| ReloadableTls::load(tls, websocket.is_some()));
         let tls = tls.transpose();
         let tls = tls.map_err(|error| ListenerError::certificates(&config, error))?;
@@ -65,35 +66,36 @@ impl Listener {
         self.tls.as_ref()
     }
 
-    /// Whether a reactor has to do the work of TLS. QUIC has it inside, and what comes out
-    /// of it is plain.
-    pub(crate) fn has_handshake(&self) -> bool {
-        self.tls.is_some() && !self.config.carrier.is_quic()
+    /// Returns whether the reactor has to handle TLS itself. QUIC has TLS built in and hands the
+    /// reactor plaintext.
+    pub(crate) fn needs_tls_handshake(&self) -> bool {
+        self.tls.is_some() && !self.config.transport.is_quic()
     }
 
-    /// For a new connection.
-    pub(crate) fn layers(&self, now: MonotonicTime) -> LayersPlan {
+    /// Returns the protocol layers and rate limits for a new connection.
+    pub(crate) fn layers_plan(&self, now: MonotonicTime) -> LayersBuilder {
         let config = &self.config;
-        let tls = self.tls.as_ref().filter(|_| self.has_handshake());
-        LayersPlan {
-            has_proxy_protocol: config.carrier.has_proxy_protocol(),
+        let tls = self.tls.as_ref().filter(|_| self.needs_tls_handshake());
+        LayersBuilder {
+            has_proxy_protocol: config.transport.has_proxy_protocol(),
             tls: tls.map(ReloadableTls::current),
             websocket: self.websocket.clone(),
-            pace: RateLimiter::new(config.max_bytes_rate, config.max_messages_rate, now),
+            rate_limiter: RateLimiter::new(config.max_bytes_rate, config.max_messages_rate, now),
         }
     }
 
-    /// Counts one more connection, unless there are all that may be.
-    pub(crate) fn enter(&self) -> bool {
-        let most = self.config.max_connections;
-        let before = self.connections.fetch_add(1, Ordering::Relaxed);
-        if before >= most {
-            self.exit();
+    /// Counts a new connection. Returns `false`, without counting it, if `max_connections` is
+    /// reached.
+    pub(crate) fn try_add_connection(&self) -> bool {
+        let max = self.config.max_connections;
+        let previous = self.connections.fetch_add(1, Ordering::Relaxed);
+        if previous >= max {
+            self.remove_connection();
         }
-        before < most
+        previous < max
     }
 
-    pub(crate) fn exit(&self) {
+    pub(crate) fn remove_connection(&self) {
         self.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -1,4 +1,8 @@
-//! What other threads have for a reactor.
+//! The queue through which other threads send events to a reactor (a broker thread running an event
+//! loop).
+//!
+//! A push never blocks or fails. Instead, the mailbox reports when it is congested, and senders of
+//! messages pause until the reactor has drained it.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,143 +16,144 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::{Message, SessionNumber};
-use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::time::MonotonicTime;
 use tokio::sync::mpsc;
 
-use crate::banned::Banned;
+use crate::ban_set::BanSet;
 use crate::connection::{Connection, ConnectionKey, Socket};
 use crate::message_log::{LogWaiter, TailBatch};
-use crate::neighbours::{PendingAckId, Received, UnackedBatch};
+use crate::peers::{PendingAckId, ReceivedBatch, UnackedBatch};
 use crate::proposals::ProposalResult;
 use crate::routing::Target;
 
-/// With more than that in messages, it is not filled further.
-const CROWDED_BYTES: usize = 8 * 1024 * 1024;
+/// A mailbox is congested once it holds this many bytes of messages.
+const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(crate) enum ReactorEvent {
-    /// What the cluster decided of what this reactor asked for.
-    Decided(Vec<ProposalResult>),
-    /// The cluster answered something else than what it was asked.
-    Mismatch { commands: usize, replies: usize },
-    /// Messages of another reactor's clients.
-    Parcels(Vec<Dispatch>),
-    /// A client whose place is here.
-    Arrived(Box<Connection>),
-    /// There is room where there was none: for proposals, or for parcels.
-    Room,
-    /// Whose password a client has; none for a wrong one.
+    /// The outcomes of commands that this reactor proposed to the cluster.
+    ProposalResults(Vec<ProposalResult>),
+    /// The cluster returned the wrong number of replies to a proposal. Fatal.
+    ReplyCountMismatch { commands: usize, replies: usize },
+    /// Messages from another reactor, for sessions on this one.
+    Dispatches(Vec<Dispatch>),
+    /// A connection moved here because its client ID hashes to this reactor.
+    MigratedConnection(Box<Connection>),
+    /// The proposal queue or a mailbox is no longer congested.
+    CapacityAvailable,
+    /// The result of a password check. `user` is `None` if the password was wrong.
     PasswordChecked {
         connection: ConnectionKey,
         user: Option<Arc<str>>,
     },
-    /// A connection that is the reactor's from now on.
-    Newcomer(AcceptedSocket),
-    /// What another node has sent.
-    Received(Received),
-    /// Some other node has what these wait for.
-    Accepted(Vec<PendingAckId>),
-    /// What a node had not accepted that is gone.
-    Orphans(Vec<UnackedBatch>),
-    /// What the message log has, or nobody knows whether it has.
-    Logged {
+    /// A newly accepted socket for this reactor to serve.
+    NewSocket(AcceptedSocket),
+    /// A batch of messages forwarded by another node.
+    PeerBatch(ReceivedBatch),
+    /// Another node has acknowledged the batches for which these publishes were waiting.
+    PeerAcked(Vec<PendingAckId>),
+    /// Batches that a node had not acknowledged when it went down.
+    UnackedBatches(Vec<UnackedBatch>),
+    /// A write to the message log has finished. If `is_written` is false, its outcome is unknown.
+    LogWriteDone {
         waiters: Vec<LogWaiter>,
         is_written: bool,
     },
-    /// It is known where the message log ends.
-    LogEnds,
-    /// What has come to a shard of the message log for sessions that read along.
-    Found(Arc<TailBatch>),
+    /// The request for a log shard's end offset has completed.
+    LogEndKnown,
+    /// New messages from a log shard, for the sessions that are tailing it.
+    TailBatch(Arc<TailBatch>),
     /// The response to a catch-up read; `None` if the read failed.
     CatchUp {
         shard: u8,
         response: Option<MessageBatch>,
     },
-    /// What there is for the members of a group out of a shard. None without an answer, and with none
-    /// if the log has nothing for the group.
-    Dealt {
+    /// The response to a fetch from a log shard for a shared subscription: `None` if the fetch
+    /// failed, `Some(None)` if the log stores nothing for the subscription.
+    GroupAssignment {
         group: TopicFilter,
         shard: u8,
-        dealt: Option<Option<Assignment>>,
+        response: Option<Option<Assignment>>,
     },
-    /// The group has a member more whose client is there.
-    Member(TopicFilter),
-    /// There is room again on the way to some node, or it is known why there is none.
-    LineLoad,
-    /// Another node serves the client, under that epoch.
-    Taken {
+    /// A member of this shared subscription has subscribed or reconnected.
+    GroupMemberJoined(TopicFilter),
+    /// The load on a link to another node or on a log writer has changed, so paused publishers may
+    /// be able to resume.
+    BackpressureChanged,
+    /// Another node has taken over the client ID at `epoch`. Dropping `done` signals that the event
+    /// has been handled.
+    TakenOver {
         client: ClientId,
         epoch: Epoch,
         done: mpsc::Sender<()>,
     },
-    /// Nobody has published that will.
+    /// This will message is due, and no node has published it yet.
     WillDue {
         client: ClientId,
         epoch: Epoch,
         will: Will,
     },
-    /// An operator ends the client that is served under that epoch.
+    /// An operator has asked to disconnect the client that is served under `epoch`.
     Kicked { client: ClientId, epoch: Epoch },
-    /// The client has come to another node, which waits for its session.
-    Wanted { client: ClientId, epoch: Epoch },
-    /// Another node has left the session of a client that has come here.
-    Left(ClientId),
-    /// Somebody wants to know how the client is.
+    /// The client has connected to another node, which waits for this one to give up the session.
+    HandoverRequested { client: ClientId, epoch: Epoch },
+    /// The previous node has given up the session of a client that is connecting here.
+    HandoverDone(ClientId),
+    /// An admin request for the state of a client.
     Describe {
         client: ClientId,
-        in_full: bool,
-        /// With room for it.
-        answer: mpsc::Sender<ClientReport>,
+        detailed: bool,
+        /// Has capacity for the report, so sending never blocks.
+        reply: mpsc::Sender<ClientReport>,
     },
-    /// Nobody of them may stay.
-    Banned(Arc<Banned>),
-    /// The cluster has to be told of all clients and routes again.
-    Announce(mpsc::Sender<()>),
-    /// It may have changed whether this node may serve.
-    Tenure,
-    /// Those that are connected are told to go elsewhere.
-    SendAway,
-    /// No more clients; those that are there are told to go.
+    /// New bans: disconnect the clients that match.
+    Banned(Arc<BanSet>),
+    /// Register all clients and routes with the cluster again, and drop the sender when done.
+    Resync(mpsc::Sender<()>),
+    /// This node's lease, which allows it to serve clients, may have expired or been renewed.
+    LeaseChanged,
+    /// Disconnect all clients and tell them to use another server.
+    RedirectClients,
+    /// Shut down: accept no new clients and disconnect the existing ones.
     Drain,
 }
 
 impl ReactorEvent {
-    /// Whether it is what the message log has for sessions that the cluster keeps.
-    pub(crate) const fn is_for_kept_sessions(&self) -> bool {
-        matches!(self, Self::Found(_) | Self::CatchUp { .. })
+    /// Returns whether the event carries messages from the log for persistent sessions.
+    pub(crate) const fn is_for_persistent_sessions(&self) -> bool {
+        matches!(self, Self::TailBatch(_) | Self::CatchUp { .. })
     }
 }
 
-/// A message on its way to another reactor.
+/// A message handed from one reactor to another for delivery.
 #[derive(Debug)]
 pub(crate) struct Dispatch {
     pub(crate) message: Arc<Message>,
-    pub(crate) to: Recipient,
+    pub(crate) recipient: Recipient,
 }
 
 #[derive(Debug)]
 pub(crate) enum Recipient {
-    /// All sessions there that want it.
+    /// All matching non-shared subscribers on the receiving reactor.
     Subscribers,
-    /// The member of a group.
-    Member {
+    /// The chosen member of a shared subscription.
+    GroupMember {
         target: Target,
-        /// The session's, which may be gone.
-        number: SessionNumber,
+        /// Detects whether the session has been removed or replaced in the meantime.
+        session_number: SessionNumber,
     },
 }
 
 #[derive(Debug)]
 pub(crate) struct AcceptedSocket {
-    /// The place of its listener among the configured ones.
-    pub(crate) listener: usize,
+    /// The listener's index in the configuration.
+    pub(crate) listener_index: usize,
     pub(crate) socket: Socket,
     pub(crate) peer: SocketAddr,
-    /// When its CONNECT has to have come.
-    pub(crate) until: MonotonicTime,
+    pub(crate) connect_deadline: MonotonicTime,
 }
 
-/// Bounded by what its senders may have under way.
+/// A reactor's event queue. It is bounded only by what its senders may have in flight.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     contents: Mutex<Contents>,
@@ -157,15 +162,15 @@ pub(crate) struct Mailbox {
 
 #[derive(Debug, Default)]
 struct Contents {
-    mail: VecDeque<ReactorEvent>,
-    parcel_bytes: usize,
+    events: VecDeque<ReactorEvent>,
+    message_bytes: usize,
 }
 
-/// What was in a mailbox.
+/// The events drained from a mailbox.
 pub(crate) struct MailboxBatch {
-    pub(crate) mail: VecDeque<ReactorEvent>,
-    /// Whether senders wait until there is room.
-    pub(crate) was_crowded: bool,
+    pub(crate) events: VecDeque<ReactorEvent>,
+    /// If set, senders may have paused and must be notified that there is capacity again.
+    pub(crate) was_congested: bool,
 }
 
 impl Mailbox {
@@ -176,57 +181,58 @@ impl Mailbox {
         }
     }
 
-    pub(crate) fn put(&self, mail: ReactorEvent) {
-        self.put_weighing(mail, 0);
+    pub(crate) fn push(&self, event: ReactorEvent) {
+        self.push_with_size(event, 0);
     }
 
-    /// Says whether the sender has to wait until there is room again.
-    pub(crate) fn put_parcels(&self, parcels: Vec<Dispatch>, bytes: usize) -> bool {
-        self.put_weighing(ReactorEvent::Parcels(parcels), bytes)
+    /// Queues messages totalling `bytes`. Returns whether the mailbox is now congested.
+    pub(crate) fn push_dispatches(&self, dispatches: Vec<Dispatch>, bytes: usize) -> bool {
+        self.push_with_size(ReactorEvent::Dispatches(dispatches), bytes)
     }
 
-    /// Wakes the reactor only if the mailbox was empty: whoever fills it further knows
-    /// that somebody has.
-    pub(crate) fn put_weighing(&self, mail: ReactorEvent, bytes: usize) -> bool {
-        let (was_empty, is_crowded) = {
+    /// Queues an event that counts `bytes` towards congestion, and returns whether the mailbox is
+    /// now congested. Wakes the reactor only if the mailbox was empty; otherwise an earlier sender
+    /// already has.
+    pub(crate) fn push_with_size(&self, event: ReactorEvent, bytes: usize) -> bool {
+        let (was_empty, is_congested) = {
             let mut contents = self.lock();
-            contents.mail.push_back(mail);
-            contents.parcel_bytes += bytes;
-            (contents.mail.len() == 1, contents.is_crowded())
+            contents.events.push_back(event);
+            contents.message_bytes += bytes;
+            (contents.events.len() == 1, contents.is_congested())
         };
         if was_empty && let Err(error) = self.waker.wake() {
-            // Without it the reactor would never hear of its mail.
-            panic!("a reactor cannot be woken: {error}");
+            // Fatal: the reactor would never see its events.
+            panic!("failed to wake reactor: {error}");
         }
-        is_crowded
+        is_congested
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().mail.is_empty()
+        self.lock().events.is_empty()
     }
 
-    /// Whether those who would put parcels into it wait.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.lock().is_crowded()
+    /// Returns whether senders of messages should pause.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.lock().is_congested()
     }
 
     pub(crate) fn take(&self) -> MailboxBatch {
         let contents = std::mem::take(&mut *self.lock());
         MailboxBatch {
-            was_crowded: contents.is_crowded(),
-            mail: contents.mail,
+            was_congested: contents.is_congested(),
+            events: contents.events,
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents> {
-        // Nothing panics while it is held.
+        // No code panics while holding the lock, so poisoning can be ignored.
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Contents {
-    const fn is_crowded(&self) -> bool {
-        self.parcel_bytes >= CROWDED_BYTES
+    const fn is_congested(&self) -> bool {
+        self.message_bytes >= CONGESTION_BYTES
     }
 }
 
@@ -235,35 +241,35 @@ mod tests {
     use mio::{Poll, Token};
     use quorate_model::retained::QoS;
     use quorate_mqtt::message::MessageMeta;
-    use quorate_mqtt::moment::MonotonicTime;
+    use quorate_mqtt::time::MonotonicTime;
 
     use super::*;
 
-    fn parcels() -> Vec<Dispatch> {
-        let traits = MessageMeta {
+    fn dispatches() -> Vec<Dispatch> {
+        let meta = MessageMeta {
             qos: QoS::AtMostOnce,
             retain: false,
             expires: MonotonicTime::NEVER,
             publisher: None,
         };
         vec![Dispatch {
-            message: Arc::new(Message::new(traits, "t", &[], b"")),
-            to: Recipient::Subscribers,
+            message: Arc::new(Message::new(meta, "t", &[], b"")),
+            recipient: Recipient::Subscribers,
         }]
     }
 
     #[test]
-    fn who_fills_it_learns_that_it_is_full_and_is_to_be_told_when_it_is_not() {
+    fn congestion_is_reported_to_sender_and_receiver() {
         let poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(Waker::new(poll.registry(), Token(0)).unwrap());
-        assert!(!mailbox.put_parcels(parcels(), CROWDED_BYTES - 1));
-        assert!(mailbox.put_parcels(parcels(), 1));
-        mailbox.put(ReactorEvent::Room);
-        let taken = mailbox.take();
-        assert!(taken.was_crowded);
-        assert_eq!(taken.mail.len(), 3);
-        assert!(!mailbox.put_parcels(parcels(), 1));
-        assert!(!mailbox.take().was_crowded);
-        assert!(mailbox.take().mail.is_empty());
+        assert!(!mailbox.push_dispatches(dispatches(), CONGESTION_BYTES - 1));
+        assert!(mailbox.push_dispatches(dispatches(), 1));
+        mailbox.push(ReactorEvent::CapacityAvailable);
+        let batch = mailbox.take();
+        assert!(batch.was_congested);
+        assert_eq!(batch.events.len(), 3);
+        assert!(!mailbox.push_dispatches(dispatches(), 1));
+        assert!(!mailbox.take().was_congested);
+        assert!(mailbox.take().events.is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! What a broker counts.
+//! Counters and gauges that the broker updates and the node exports as metrics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -8,54 +8,55 @@ use quorate_mqtt::session::DropReason;
 #[derive(Debug, Default)]
 pub struct Metrics {
     pub connections: AtomicUsize,
-    /// Connections that have been let in.
+    /// Connections whose CONNECT has been accepted.
     pub clients: AtomicUsize,
     pub sessions: AtomicUsize,
-    /// No client is let in any more, and those that are there are sent away.
+    /// The broker is shutting down: it refuses new clients and disconnects the existing ones.
     pub is_draining: AtomicBool,
     pub(crate) reactors: AtomicUsize,
-    /// Clients that did not show who they are.
+    /// Clients that failed authentication.
     pub unauthenticated: AtomicU64,
     pub published: AtomicU64,
     pub delivered: AtomicU64,
     pub dropped_queue_full: AtomicU64,
     pub dropped_expired: AtomicU64,
     pub dropped_too_large: AtomicU64,
-    /// Messages that were handed out and could not be kept for later subscribers.
+    /// Messages with the RETAIN flag that were delivered but could not be retained.
     pub not_retained: AtomicU64,
-    /// Messages of other nodes' clients.
+    /// Messages received from other nodes.
     pub received: AtomicU64,
-    /// Copies of messages for other nodes.
+    /// Messages forwarded to other nodes, counted once per destination.
     pub forwarded: AtomicU64,
-    /// Nodes that are reached only by way of a core.
-    pub detours: AtomicUsize,
-    /// What other nodes sent against the rules.
-    pub refused_frames: AtomicU64,
-    /// Messages of QoS 0 that were not kept for a node that could not be reached.
+    /// Nodes that are currently reachable only by relaying through a core node.
+    pub relayed_peers: AtomicUsize,
+    /// Frames from other nodes that violated the forwarding protocol.
+    pub rejected_frames: AtomicU64,
+    /// QoS 0 messages dropped because the destination node was unreachable or its queue was full.
     pub not_forwarded: AtomicU64,
-    /// Proposals whose clients were answered before all nodes knew what they may rely on.
-    pub answered_early: AtomicU64,
+    /// Proposals that were acknowledged to clients before all nodes had applied them, because the
+    /// wait timed out.
+    pub visibility_timeouts: AtomicU64,
 }
 
-/// A detour that is counted while this lives.
+/// Counts one peer in `Metrics::relayed_peers` until it is dropped.
 #[derive(Debug)]
 pub(crate) struct RelayGuard(Arc<Metrics>);
 
 impl RelayGuard {
-    pub(crate) fn begin(metrics: &Arc<Metrics>) -> Self {
-        metrics.detours.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn new(metrics: &Arc<Metrics>) -> Self {
+        metrics.relayed_peers.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(metrics))
     }
 }
 
 impl Drop for RelayGuard {
     fn drop(&mut self) {
-        self.0.detours.fetch_sub(1, Ordering::Relaxed);
+        self.0.relayed_peers.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// What one reactor has counted in a turn: many messages, and one look at what all
-/// reactors count together.
+/// One reactor thread's counts for an iteration of its event loop. Flushing them together avoids an
+/// update of the shared atomics per message.
 #[derive(Debug, Default)]
 pub(crate) struct LocalCounters {
     pub(crate) published: u64,
@@ -65,7 +66,7 @@ pub(crate) struct LocalCounters {
 }
 
 impl LocalCounters {
-    pub(crate) fn add_to(&mut self, metrics: &Metrics) {
+    pub(crate) fn flush_to(&mut self, metrics: &Metrics) {
         let Self {
             published,
             delivered,
@@ -91,7 +92,7 @@ impl Metrics {
             DropReason::QueueFull => &self.dropped_queue_full,
             DropReason::Expired => &self.dropped_expired,
             DropReason::TooLarge => &self.dropped_too_large,
-            // A subscriber that is away does not want them.
+            // Not counted: an offline subscriber does not expect these messages.
             DropReason::Offline => return,
         };
         counter.fetch_add(messages, Ordering::Relaxed);

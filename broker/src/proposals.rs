@@ -1,5 +1,7 @@
-//! What the reactors want of the cluster. What they gather while something is on its way
-//! goes as one proposal, in the order in which it came.
+//! The queue of commands that the reactors (broker threads) propose to the cluster's Raft group.
+//!
+//! Only a few proposals are in flight at a time. Commands queued in the meantime are batched into
+//! the next proposal, in order of arrival. When the queue is full, clients are paused.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -20,23 +22,23 @@ use tokio::sync::mpsc;
 
 use crate::connection::ConnectionKey;
 use crate::control_plane::VisibilityWait;
-use crate::neighbours::PendingAckId;
+use crate::in_flight_commands::InFlightCommands;
+use crate::peers::PendingAckId;
 use crate::reactor::{AppendSlot, DueWill, Unsubscription};
-use crate::seat::ReactorNumber;
+use crate::session_addr::ReactorNumber;
 use crate::session_table::SessionKey;
-use crate::undecided::InFlightCommands;
 
-/// Proposals that are on their way: enough that one is made while another is committed,
-/// and few, so that what is gathered meanwhile goes together.
-const MAX_UNDER_WAY: usize = 2;
-/// What one proposal may carry, unless a single command is larger; a request of the core
-/// tier takes more.
+/// The maximum number of proposals in flight: enough to prepare one while another commits, and few
+/// enough that commands accumulate into batches.
+const MAX_IN_FLIGHT: usize = 2;
+/// The limits of one proposal, unless a single command is larger. They are below the request limits
+/// of the core nodes.
 const MAX_COMMANDS: usize = 8_192;
 const MAX_BYTES: usize = 4 * 1024 * 1024;
-/// With more than that gathered, nothing is read that could add to it.
-const FULL_COMMANDS: usize = 2 * MAX_COMMANDS;
-const FULL_BYTES: usize = 2 * MAX_BYTES;
-const OVERFULL_BYTES: usize = 256 * 1024 * 1024;
+/// Once this much is queued, the broker stops reading packets that could add commands.
+const QUEUE_FULL_COMMANDS: usize = 2 * MAX_COMMANDS;
+const QUEUE_FULL_BYTES: usize = 2 * MAX_BYTES;
+const QUEUE_HARD_LIMIT_BYTES: usize = 256 * 1024 * 1024;
 
 /// Charged against `MAX_BYTES` for each persistent subscription that a command adds or deletes,
 /// which limits a proposal to a few thousand of them.
@@ -45,23 +47,22 @@ const SUBSCRIPTION_COST: usize = 1024;
 /// would mostly be rejected and sent again.
 const SESSION_CLAIM_COST: usize = 8 * 1024;
 
-/// The cost of deleting a persistent session with `filters` filters totalling `bytes`. Each
-/// filter has a log route and a reader route.
+/// The cost of deleting a persistent session with `filters` filters totalling `bytes`. Each filter
+/// has a log route and a reader route.
 pub(crate) const fn release_cost(filters: usize, bytes: usize) -> usize {
     filters * SUBSCRIPTION_COST + 2 * bytes
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
-    gathered: Mutex<Gathered>,
-    under_way: AtomicUsize,
+    queue: Mutex<Queue>,
+    in_flight: AtomicUsize,
     is_full: AtomicBool,
-    /// Messages to be retained, or not any longer.
-    retains: InFlightCommands<TopicName>,
-    /// Routes that are wanted, until whoever asked has acted on the answer. Hashes, for
-    /// there may be very many: a route that is taken for another one is asked for once
-    /// more, and no harm is done.
-    routes: InFlightCommands<RouteHash>,
+    /// Topics with an uncommitted command that sets or clears their retained message.
+    pending_retains: InFlightCommands<TopicName>,
+    /// Routes being added, until the requester has handled the reply. Stored as hashes because
+    /// there can be very many; a collision only causes a harmless repeated request.
+    pending_routes: InFlightCommands<RouteHash>,
     hasher: RandomState,
 }
 
@@ -69,13 +70,13 @@ pub(crate) struct Proposals {
 struct RouteHash(u32);
 
 #[derive(Debug, Default)]
-struct Gathered {
-    all: VecDeque<Wish>,
+struct Queue {
+    commands: VecDeque<QueuedCommand>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Wish {
+struct QueuedCommand {
     command: Command,
     bytes: usize,
     /// `bytes` plus the estimated work of applying the command.
@@ -83,135 +84,138 @@ struct Wish {
     waiter: Waiter,
 }
 
-/// Who waits for the answer to a command.
+/// Where the reply to a command goes.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     pub(crate) reactor: ReactorNumber,
-    pub(crate) purpose: Continuation,
-    /// That of a retained message: others depend on whether it is decided.
-    topic: Option<TopicName>,
+    pub(crate) continuation: Continuation,
+    /// The command's entry in `pending_retains`, to be removed on completion.
+    retained_topic: Option<TopicName>,
 }
 
-/// What the answer is for, in the terms of the reactor that waits.
+/// What the proposing reactor does with the reply to a command.
 #[derive(Debug)]
 pub(crate) enum Continuation {
     Nothing,
+    /// A connecting client claims ownership of its client ID.
     Claim {
         connection: ConnectionKey,
         client: ClientId,
-        /// Another node may have the client.
+        /// Another node may currently own the client ID.
         takes_over: bool,
     },
-    /// A client that this node has had all along.
+    /// The client ID of an existing local session is claimed again.
     Reclaim {
         session: SessionKey,
-        number: SessionNumber,
-        /// Whether the cluster should have a will of its client.
-        had_kept_will: bool,
-        /// Whether the cluster had given the client's claim up.
+        session_number: SessionNumber,
+        /// Whether the cluster is expected to hold a will for the client.
+        had_stored_will: bool,
+        /// Whether the cluster had dropped this node's previous claim.
         was_lost: bool,
         done: Option<mpsc::Sender<()>>,
     },
-    /// A will to be published, if nobody else does.
+    /// A will message to publish, unless another node has already taken it.
     Will(Box<DueWill>),
-    /// A route of the same kind.
-    Announced {
+    /// An existing route is registered again during a resync.
+    ResyncRoute {
         filter: TopicFilter,
         done: mpsc::Sender<()>,
     },
-    /// One filter of a SUBSCRIBE.
+    /// The route for one filter of a pending SUBSCRIBE.
     Route {
-        subscribe: u32,
-        filter: usize,
+        subscribe_id: u32,
+        filter_index: usize,
     },
-    /// The same of a session that the cluster keeps.
+    /// One filter of a pending SUBSCRIBE from a persistent session.
     Subscription {
-        subscribe: u32,
-        filter: usize,
-        /// Whether messages are kept for it.
+        subscribe_id: u32,
+        filter_index: usize,
+        /// Whether the subscription's messages are stored in the message log.
         is_logged: bool,
     },
-    /// One that such a session has given up.
+    /// A persistent session removes a subscription.
     Unsubscription(Box<Unsubscription>),
-    /// How far such a session is in the message log.
-    Noted {
+    /// A persistent session commits its message log cursors.
+    Checkpoint {
         session: SessionKey,
-        number: SessionNumber,
-        note: u32,
+        session_number: SessionNumber,
+        checkpoint_seq: u32,
     },
-    /// A message to be retained.
+    /// A retained message is set or cleared.
     Retain {
-        /// Its place among the messages that are to be logged.
-        to_log: Option<AppendSlot>,
-        /// If that waits for an answer.
+        /// The message's slot among the pending appends to the message log, if it is also logged.
+        log_slot: Option<AppendSlot>,
+        /// Present if the publisher waits for an acknowledgement.
         publisher: Option<Publisher>,
-        /// None if there is no other node.
-        told: Option<Box<ForwardedTo>>,
+        /// `None` if there are no other nodes.
+        forwarded_to: Option<Box<ForwardedTo>>,
     },
 }
 
-/// The nodes that have got a message before it was retained.
+/// The nodes to which a message was forwarded before it was committed as retained.
 #[derive(Debug)]
 pub(crate) struct ForwardedTo {
     pub(crate) topic: TopicName,
-    /// Tells the payload from others; none if nothing is to be retained any longer.
-    pub(crate) mark: Option<u64>,
+    /// `None` if the message clears the topic's retained message.
+    pub(crate) payload_hash: Option<u64>,
     pub(crate) nodes: Box<[NodeId]>,
 }
 
-/// Who waits to learn what became of a message.
+/// A publishing session that waits for its PUBACK or PUBREC.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Publisher {
     pub(crate) session: SessionKey,
-    pub(crate) number: SessionNumber,
-    pub(crate) ticket: AckToken,
-    /// Whether anybody got the message.
+    pub(crate) session_number: SessionNumber,
+    pub(crate) ack_token: AckToken,
+    /// Whether the message matched any subscriber.
     pub(crate) is_matched: bool,
-    /// Other nodes have to accept it as well.
-    pub(crate) outstanding: Option<PendingAckId>,
+    /// Present if other nodes must also acknowledge the message.
+    pub(crate) pending_ack: Option<PendingAckId>,
 }
 
 impl Continuation {
-    /// How long other nodes are waited for, if they have to know what was decided before the
-    /// client is told.
-    pub(crate) fn patience(&self) -> Option<VisibilityWait> {
+    /// Returns how long to wait for all nodes to apply the command before responding to the client,
+    /// or `None` if there is no need to wait.
+    pub(crate) fn visibility_wait(&self) -> Option<VisibilityWait> {
         match self {
-            // A node that does not know of it acknowledges messages that nobody keeps for it.
+            // A node that does not know the subscription yet would acknowledge messages without
+            // logging them.
             Self::Subscription {
                 is_logged: true, ..
-            } => Some(VisibilityWait::Lasting),
+            } => Some(VisibilityWait::UntilLeaseExpiry),
             Self::Route { .. } | Self::Subscription { .. } => Some(VisibilityWait::Brief),
             Self::Claim { takes_over, .. } => takes_over.then_some(VisibilityWait::Brief),
-            // Whoever subscribes after the acknowledgement gets no older message, wherever.
+            // After the acknowledgement, a new subscriber on any node must not get an older
+            // message.
             Self::Retain { publisher, .. } => publisher.is_some().then_some(VisibilityWait::Brief),
             Self::Nothing
             | Self::Reclaim { .. }
             | Self::Will(_)
-            | Self::Announced { .. }
+            | Self::ResyncRoute { .. }
             | Self::Unsubscription(_)
-            | Self::Noted { .. } => None,
+            | Self::Checkpoint { .. } => None,
         }
     }
 }
 
-/// What became of a command.
+/// The outcome of one proposed command.
 #[derive(Debug)]
 pub(crate) struct ProposalResult {
-    pub(crate) purpose: Continuation,
-    /// None if nobody knows.
+    pub(crate) continuation: Continuation,
+    /// `None` if the outcome is unknown.
     pub(crate) reply: Option<Reply>,
-    /// Of the entry that it is in.
+    /// The index of the Raft entry that contains the command.
     pub(crate) revision: Revision,
 }
 
 impl Proposals {
-    pub(crate) fn add(&self, command: Command, reactor: ReactorNumber, purpose: Continuation) {
+    pub(crate) fn add(&self, command: Command, reactor: ReactorNumber, continuation: Continuation) {
         let cost = match command {
             Command::Subscribe { .. } | Command::Unsubscribe { .. } => SUBSCRIPTION_COST,
             Command::ClaimSession { .. } => SESSION_CLAIM_COST,
             _ => 0,
         };
-        self.add_with_cost(command, cost, reactor, purpose);
+        self.add_with_cost(command, cost, reactor, continuation);
     }
 
     /// Queues a command that takes `cost` bytes of a proposal's budget in addition to its size.
@@ -220,132 +224,135 @@ impl Proposals {
         command: Command,
         cost: usize,
         reactor: ReactorNumber,
-        purpose: Continuation,
+        continuation: Continuation,
     ) {
         let bytes = command_bytes(&command);
-        let topic = match &command {
+        let retained_topic = match &command {
             Command::Retain { topic, .. } | Command::ClearRetained { topic } => {
-                self.retains.add(topic);
+                self.pending_retains.add(topic);
                 Some(topic.clone())
             }
             Command::AddRoute { filter } => {
-                self.routes.add(&self.hash(filter));
+                self.pending_routes.add(&self.hash(filter));
                 None
             }
             _ => None,
         };
         let waiter = Waiter {
             reactor,
-            purpose,
-            topic,
+            continuation,
+            retained_topic,
         };
-        let mut gathered = self.lock();
-        gathered.bytes += bytes;
-        gathered.all.push_back(Wish {
+        let mut queue = self.lock();
+        queue.bytes += bytes;
+        queue.commands.push_back(QueuedCommand {
             command,
             bytes,
             cost: bytes + cost,
             waiter,
         });
-        if gathered.is_full() {
+        if queue.is_full() {
             self.is_full.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Whether clients have to wait before they ask for more.
+    /// Returns whether clients must be paused before they cause more commands.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Whether no more may be retained. While nothing is decided, each client that waits has
-    /// asked for one thing more, and others come in its place.
-    pub(crate) fn is_overfull(&self) -> bool {
-        self.is_full() && self.lock().bytes >= OVERFULL_BYTES
+    /// Returns whether retained publishes must be refused. Pausing alone does not bound the queue
+    /// while nothing commits: each paused client has added one more command, and new clients keep
+    /// connecting.
+    pub(crate) fn is_at_hard_limit(&self) -> bool {
+        self.is_full() && self.lock().bytes >= QUEUE_HARD_LIMIT_BYTES
     }
 
-    pub(crate) fn has_retains(&self) -> bool {
-        !self.retains.is_empty()
+    pub(crate) fn has_pending_retains(&self) -> bool {
+        !self.pending_retains.is_empty()
     }
 
-    /// Whether a message of that topic is on its way to be retained, or to end one that is:
-    /// what the cluster has is not the last then.
-    pub(crate) fn retains(&self, topic: &TopicName) -> bool {
-        self.retains.contains(topic)
+    /// Returns whether an uncommitted command sets or clears the topic's retained message, so that
+    /// the one in the cluster state is about to be replaced.
+    pub(crate) fn is_retain_pending(&self, topic: &TopicName) -> bool {
+        self.pending_retains.contains(topic)
     }
 
-    /// Whether somebody has asked for the route and has not done yet what follows from the
-    /// answer: there may be none, though there is a subscription.
-    pub(crate) fn adds_route(&self, filter: &TopicFilter) -> bool {
-        self.routes.contains(&self.hash(filter))
+    /// Returns whether the route has been requested and the reply not yet handled. If so, the route
+    /// may be missing even though a local subscription exists.
+    pub(crate) fn is_route_pending(&self, filter: &TopicFilter) -> bool {
+        self.pending_routes.contains(&self.hash(filter))
     }
 
-    /// Who asked for the route has done what follows from the answer.
-    pub(crate) fn route_is_settled(&self, filter: &TopicFilter) {
-        self.routes.remove(&self.hash(filter));
+    /// Records that the requester of a route has handled the reply.
+    pub(crate) fn finish_route(&self, filter: &TopicFilter) {
+        self.pending_routes.remove(&self.hash(filter));
     }
 
     fn hash(&self, filter: &TopicFilter) -> RouteHash {
         RouteHash(self.hasher.hash_one(filter) as u32)
     }
 
-    /// Whether all that was asked for has been taken.
+    /// Returns whether all queued commands have been submitted.
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().all.is_empty()
+        self.lock().commands.is_empty()
     }
 
-    /// Takes proposal after proposal, for as long as there is anything and few are on
-    /// their way, and hands each on before another one can take the next. Says whether
-    /// clients who had to wait need not wait any longer.
-    pub(crate) fn take(&self, mut hand_on: impl FnMut(Vec<Command>, Vec<Waiter>)) -> bool {
-        let mut gathered = self.lock();
-        while !gathered.all.is_empty() && self.under_way.load(Ordering::Acquire) < MAX_UNDER_WAY {
-            self.under_way.fetch_add(1, Ordering::Relaxed);
-            let (commands, waiters) = gathered.take();
-            hand_on(commands, waiters);
+    /// Passes batches of queued commands to `submit` until the queue is empty or `MAX_IN_FLIGHT` is
+    /// reached. The lock is held throughout, which keeps the batches in order. Returns whether the
+    /// queue stopped being full, so that paused clients can resume.
+    pub(crate) fn submit_ready(&self, mut submit: impl FnMut(Vec<Command>, Vec<Waiter>)) -> bool {
+        let mut queue = self.lock();
+        while !queue.commands.is_empty() && self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT {
+            self.in_flight.fetch_add(1, Ordering::Relaxed);
+            let (commands, waiters) = queue.take_batch();
+            submit(commands, waiters);
         }
-        self.is_full() && !gathered.is_full() && {
+        self.is_full() && !queue.is_full() && {
             self.is_full.store(false, Ordering::Relaxed);
             true
         }
     }
 
-    /// One proposal has been answered; its waiters are about to learn of it. What is
-    /// gathered may be locked: it is called from within `hand_on` if nothing can be
-    /// proposed.
-    pub(crate) fn answered(&self, waiters: &[Waiter]) {
-        for topic in waiters.iter().filter_map(|waiter| waiter.topic.as_ref()) {
-            self.retains.remove(topic);
+    /// Records that a proposal has finished, before its waiters are notified. Must not lock the
+    /// queue: it runs inside `submit` when a proposal fails immediately.
+    pub(crate) fn complete(&self, waiters: &[Waiter]) {
+        for topic in waiters
+            .iter()
+            .filter_map(|waiter| waiter.retained_topic.as_ref())
+        {
+            self.pending_retains.remove(topic);
         }
-        self.under_way.fetch_sub(1, Ordering::Release);
+        self.in_flight.fetch_sub(1, Ordering::Release);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Gathered> {
-        // Nothing panics half-way while it is held.
-        self.gathered.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        // No panic can leave the queue half updated, so poisoning can be ignored.
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Gathered {
+impl Queue {
     fn is_full(&self) -> bool {
-        self.all.len() >= FULL_COMMANDS || self.bytes >= FULL_BYTES
+        self.commands.len() >= QUEUE_FULL_COMMANDS || self.bytes >= QUEUE_FULL_BYTES
     }
 
-    fn take(&mut self) -> (Vec<Command>, Vec<Waiter>) {
+    fn take_batch(&mut self) -> (Vec<Command>, Vec<Waiter>) {
         let (mut commands, mut waiters) = (Vec::new(), Vec::new());
         let mut cost = 0;
-        while let Some(next) = self.all.front()
+        while let Some(next) = self.commands.front()
             && commands.len() < MAX_COMMANDS
             && (commands.is_empty() || cost + next.cost <= MAX_BYTES)
-            && let Some(wish) = self.all.pop_front()
+            && let Some(queued) = self.commands.pop_front()
         {
-            cost += wish.cost;
-            self.bytes -= wish.bytes;
-            commands.push(wish.command);
-            waiters.push(wish.waiter);
+            cost += queued.cost;
+            self.bytes -= queued.bytes;
+            commands.push(queued.command);
+            waiters.push(queued.waiter);
         }
-        if self.all.is_empty() {
-            // What a storm needed is not kept.
-            self.all = VecDeque::new();
+        if self.commands.is_empty() {
+            // Free the capacity left over from a burst.
+            self.commands = VecDeque::new();
         }
         (commands, waiters)
     }
@@ -357,7 +364,7 @@ mod tests {
 
     use super::*;
 
-    fn add(proposals: &Proposals, number: usize) {
+    fn add_route(proposals: &Proposals, number: usize) {
         let filter = TopicFilter::new(number.to_string()).unwrap();
         propose(proposals, Command::AddRoute { filter });
     }
@@ -366,32 +373,32 @@ mod tests {
         proposals.add(command, ReactorNumber::new(0), Continuation::Nothing);
     }
 
-    /// Takes all that may be taken; returns the commands of each proposal, and whether
-    /// there is room again.
-    fn take(proposals: &Proposals) -> (Vec<Vec<Command>>, bool) {
-        let mut taken = Vec::new();
-        let has_room_again = proposals.take(|commands, waiters| {
+    /// Returns the commands of each proposal that is ready, and whether the queue stopped being
+    /// full.
+    fn take_ready(proposals: &Proposals) -> (Vec<Vec<Command>>, bool) {
+        let mut batches = Vec::new();
+        let is_unblocked = proposals.submit_ready(|commands, waiters| {
             assert_eq!(commands.len(), waiters.len());
-            taken.push(commands);
+            batches.push(commands);
         });
-        (taken, has_room_again)
+        (batches, is_unblocked)
     }
 
     #[test]
-    fn what_is_gathered_while_two_are_on_their_way_goes_together() {
+    fn commands_are_batched_while_two_proposals_are_in_flight() {
         let proposals = Proposals::default();
         for number in 0..2 {
-            add(&proposals, number);
-            assert_eq!(take(&proposals).0.len(), 1);
+            add_route(&proposals, number);
+            assert_eq!(take_ready(&proposals).0.len(), 1);
         }
         for number in 2..5 {
-            add(&proposals, number);
-            assert!(take(&proposals).0.is_empty());
+            add_route(&proposals, number);
+            assert!(take_ready(&proposals).0.is_empty());
         }
-        proposals.answered(&[]);
-        let (taken, _) = take(&proposals);
-        assert_eq!(taken.len(), 1);
-        let filters = taken[0].iter().map(|command| match command {
+        proposals.complete(&[]);
+        let (batches, _) = take_ready(&proposals);
+        assert_eq!(batches.len(), 1);
+        let filters = batches[0].iter().map(|command| match command {
             Command::AddRoute { filter } => filter.as_str().to_owned(),
             other => panic!("{other:?}"),
         });
@@ -399,57 +406,58 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_too_much_waits_until_there_is_room() {
+    fn full_queue_unblocks_once_drained() {
         let proposals = Proposals::default();
-        for number in 0..FULL_COMMANDS {
+        for number in 0..QUEUE_FULL_COMMANDS {
             assert!(!proposals.is_full());
-            add(&proposals, number);
+            add_route(&proposals, number);
         }
         assert!(proposals.is_full());
-        let (taken, has_room_again) = take(&proposals);
-        assert_eq!(taken.len(), MAX_UNDER_WAY);
-        assert!(has_room_again && !proposals.is_full());
-        assert!(!take(&proposals).1);
+        let (batches, is_unblocked) = take_ready(&proposals);
+        assert_eq!(batches.len(), MAX_IN_FLIGHT);
+        assert!(is_unblocked && !proposals.is_full());
+        assert!(!take_ready(&proposals).1);
     }
 
     #[test]
-    fn retained_messages_are_counted_until_they_are_answered() {
+    fn retains_stay_pending_until_completed() {
         let proposals = Proposals::default();
-        let topic = |text: &str| TopicName::new(text).unwrap();
-        let clear = |text: &str| Command::ClearRetained { topic: topic(text) };
-        let retain = |text: &str| Waiter {
+        let topic = |name: &str| TopicName::new(name).unwrap();
+        let clear = |name: &str| Command::ClearRetained { topic: topic(name) };
+        let retain_waiter = |name: &str| Waiter {
             reactor: ReactorNumber::new(0),
-            purpose: Continuation::Retain {
-                to_log: None,
+            continuation: Continuation::Retain {
+                log_slot: None,
                 publisher: None,
-                told: None,
+                forwarded_to: None,
             },
-            topic: Some(topic(text)),
+            retained_topic: Some(topic(name)),
         };
-        for text in ["t", "t", "u"] {
-            propose(&proposals, clear(text));
+        for name in ["t", "t", "u"] {
+            propose(&proposals, clear(name));
         }
-        assert!(proposals.has_retains() && proposals.retains(&topic("t")));
-        take(&proposals);
-        proposals.answered(&[retain("t"), retain("u")]);
-        assert!(proposals.retains(&topic("t")) && !proposals.retains(&topic("u")));
-        proposals.answered(&[retain("t")]);
-        assert!(!proposals.has_retains() && !proposals.retains(&topic("t")));
+        assert!(proposals.has_pending_retains() && proposals.is_retain_pending(&topic("t")));
+        take_ready(&proposals);
+        proposals.complete(&[retain_waiter("t"), retain_waiter("u")]);
+        assert!(
+            proposals.is_retain_pending(&topic("t")) && !proposals.is_retain_pending(&topic("u"))
+        );
+        proposals.complete(&[retain_waiter("t")]);
+        assert!(!proposals.has_pending_retains() && !proposals.is_retain_pending(&topic("t")));
     }
 
-    /// However large its commands are, a proposal is one that the core tier takes, if each
-    /// of them is.
+    /// As long as each command fits into a request, so does every batch of them.
     #[test]
-    fn a_proposal_keeps_to_its_bytes() {
+    fn proposals_respect_byte_limit() {
         let proposals = Proposals::default();
-        let long = "x".repeat(60_000);
+        let long_suffix = "x".repeat(60_000);
         for number in 0..100 {
-            let filter = TopicFilter::new(format!("{number}{long}")).unwrap();
+            let filter = TopicFilter::new(format!("{number}{long_suffix}")).unwrap();
             propose(&proposals, Command::AddRoute { filter });
         }
-        let (taken, _) = take(&proposals);
-        assert_eq!(taken.iter().map(Vec::len).sum::<usize>(), 100);
-        for commands in taken {
+        let (batches, _) = take_ready(&proposals);
+        assert_eq!(batches.iter().map(Vec::len).sum::<usize>(), 100);
+        for commands in batches {
             let bytes: usize = commands.iter().map(command_bytes).sum();
             assert!(bytes <= MAX_BYTES, "{bytes} bytes");
         }
@@ -469,10 +477,10 @@ mod tests {
         assert!(!proposals.is_full());
         let mut released = 0;
         while !proposals.is_empty() {
-            for commands in take(&proposals).0 {
+            for commands in take_ready(&proposals).0 {
                 assert!(commands.len() * 50 <= 4_096);
                 released += commands.len();
-                proposals.answered(&[]);
+                proposals.complete(&[]);
             }
         }
         assert_eq!(released, 5_000);

@@ -1,4 +1,5 @@
-//! The sessions that live on one reactor.
+//! The sessions owned by one reactor (broker thread), indexed by key and by client ID. A client ID
+//! has at most one session.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -8,20 +9,20 @@ use hashbrown::HashTable;
 use quorate_model::ids::Epoch;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::session::Session;
+use quorate_mqtt::time::MonotonicTime;
 
 use crate::authentication::Exchange;
 use crate::connection::ConnectionKey;
 use crate::filter_set::FilterSet;
-use crate::kept_session::PersistentSession;
-use crate::places::Slab;
-use crate::replay::RetainedCursors;
+use crate::persistent_session::PersistentSession;
+use crate::retained_cursor::RetainedCursors;
+use crate::slab::Slab;
 
-/// How far ahead it is said when a session is looked at.
-const FARTHEST_LOOK_S: u32 = 600;
+/// The furthest ahead that a session's timer is set.
+const MAX_TIMER_DELAY_S: u32 = 600;
 
-/// The place of a session; another one may have it later.
+/// A session's index in the table. It is reused after the session is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SessionKey(u32);
 
@@ -29,46 +30,49 @@ pub(crate) struct SessionKey(u32);
 pub(crate) struct SessionEntry {
     pub(crate) session: Session,
     pub(crate) connection: Option<ConnectionKey>,
-    /// The number of the CONNECT that it had last.
-    pub(crate) entrant: u64,
-    /// Whose it is: nobody else gets it. None for all who are nobody in particular.
+    /// The sequence number of the session's latest CONNECT, used to order racing connections.
+    pub(crate) connect_seq: u64,
+    /// The authenticated user that owns the session; no other user may resume it. `None` for
+    /// anonymous clients.
     pub(crate) user: Option<Arc<str>>,
-    /// An authentication that the client began anew and has not ended.
+    /// The re-authentication exchange in progress, if any.
     pub(crate) reauthentication: Option<Box<dyn Exchange>>,
-    /// Under which it is claimed.
+    /// The revision at which this node claimed ownership of the client ID in the cluster.
     pub(crate) epoch: Epoch,
-    /// Whether it is being claimed again, and will have another epoch soon.
-    pub(crate) is_reclaimed: bool,
-    /// Whether the cluster has the will of its client, under that epoch.
-    pub(crate) has_kept_will: bool,
-    /// Present if the cluster keeps it.
-    pub(crate) kept: Option<Box<PersistentSession>>,
-    /// Messages of a group wait for it. Other members get the next ones, if none do for them. When its
-    /// client last took one, about.
-    pub(crate) behind: Option<MonotonicTime>,
-    /// All filters that the router has for it.
+    /// The client ID is being claimed again, so `epoch` is about to change.
+    pub(crate) is_reclaiming: bool,
+    /// Whether the cluster state holds the client's will under `epoch`.
+    pub(crate) has_stored_will: bool,
+    /// Present if the session is stored in the cluster state.
+    pub(crate) persistent: Option<Box<PersistentSession>>,
+    /// Set while shared subscription messages are queued for this session, so that other members
+    /// are preferred. Holds roughly when the client last consumed one.
+    pub(crate) backlogged_since: Option<MonotonicTime>,
+    /// The filters under which the session is registered in the router.
     pub(crate) filters: FilterSet,
     /// Retained messages that are still to be sent, by filter.
-    pub(crate) replays: Option<Box<RetainedCursors>>,
-    /// The earliest moment at which it will be looked at.
-    pub(crate) armed: MonotonicTime,
-    /// When it was last found to be a target, and as which.
-    mark: u32,
-    target: u32,
+    pub(crate) retained_cursors: Option<Box<RetainedCursors>>,
+    /// The deadline of the session's earliest pending timer.
+    pub(crate) next_timer: MonotonicTime,
+    /// Identifies the last message that matched this session. With `target_index`, it merges
+    /// overlapping subscriptions into one delivery.
+    match_stamp: u32,
+    target_index: u32,
 }
 
 impl SessionEntry {
-    /// The client was claimed again. What the cluster was told before that, it may have refused.
-    pub(crate) fn serve_under(&mut self, epoch: Epoch) {
+    /// Adopts the epoch of a new claim. Forgets the cursors last checkpointed, because the cluster
+    /// may have rejected them under the old epoch.
+    pub(crate) fn set_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
-        if let Some(kept) = &mut self.kept {
-            kept.told.positions.clear();
+        if let Some(persistent) = &mut self.persistent {
+            persistent.last_checkpoint.cursors.clear();
         }
     }
 
-    /// None while the client is claimed again.
-    pub(crate) fn settled_epoch(&self) -> Option<Epoch> {
-        (!self.is_reclaimed).then_some(self.epoch)
+    /// Returns the epoch, or `None` while the client ID is being claimed again.
+    pub(crate) fn stable_epoch(&self) -> Option<Epoch> {
+        (!self.is_reclaiming).then_some(self.epoch)
     }
 }
 
@@ -76,7 +80,7 @@ pub(crate) struct SessionTable {
     entries: Slab<SessionEntry>,
     by_client: HashTable<SessionKey>,
     hasher: FixedState,
-    mark: u32,
+    last_match_stamp: u32,
 }
 
 impl SessionTable {
@@ -86,12 +90,12 @@ impl SessionTable {
             entries: Slab::new(),
             by_client: HashTable::new(),
             hasher: FixedState::with_seed(hash_seed),
-            mark: 0,
+            last_match_stamp: 0,
         }
     }
 
     /// # Panics
-    /// If the client has a session already.
+    /// If the client already has a session.
     pub(crate) fn insert(
         &mut self,
         session: Session,
@@ -99,23 +103,26 @@ impl SessionTable {
         user: Option<Arc<str>>,
     ) -> SessionKey {
         let hash = self.hasher.hash_one(session.client_id());
-        assert!(self.find(session.client_id()).is_none(), "two sessions");
+        assert!(
+            self.find(session.client_id()).is_none(),
+            "client already has a session"
+        );
         let key = self.entries.insert(SessionEntry {
             session,
             connection: None,
-            entrant: 0,
+            connect_seq: 0,
             user,
             reauthentication: None,
             epoch,
-            is_reclaimed: false,
-            behind: None,
-            has_kept_will: false,
-            kept: None,
+            is_reclaiming: false,
+            backlogged_since: None,
+            has_stored_will: false,
+            persistent: None,
             filters: FilterSet::new(),
-            replays: None,
-            armed: MonotonicTime::NEVER,
-            mark: 0,
-            target: 0,
+            retained_cursors: None,
+            next_timer: MonotonicTime::NEVER,
+            match_stamp: 0,
+            target_index: 0,
         });
         let key = SessionKey(key);
         let (entries, hasher) = (&self.entries, &self.hasher);
@@ -127,15 +134,18 @@ impl SessionTable {
 
     pub(crate) fn find(&self, client_id: &ClientId) -> Option<SessionKey> {
         let hash = self.hasher.hash_one(client_id);
-        let is_it = |key: &SessionKey| self.entries[key.0].session.client_id() == client_id;
-        self.by_client.find(hash, is_it).copied()
+        let has_client_id = |key: &SessionKey| self.entries[key.0].session.client_id() == client_id;
+        self.by_client.find(hash, has_client_id).copied()
     }
 
     pub(crate) fn remove(&mut self, key: SessionKey) -> SessionEntry {
         let entry = self.entries.remove(key.0);
         let hash = self.hasher.hash_one(entry.session.client_id());
-        if let Ok(found) = self.by_client.find_entry(hash, |each| *each == key) {
-            found.remove();
+        if let Ok(occupied) = self
+            .by_client
+            .find_entry(hash, |candidate| *candidate == key)
+        {
+            occupied.remove();
         }
         entry
     }
@@ -148,7 +158,7 @@ impl SessionTable {
         self.entries.get_mut(key.0)
     }
 
-    pub(crate) fn number(&self, key: SessionKey) -> SessionNumber {
+    pub(crate) fn session_number(&self, key: SessionKey) -> SessionNumber {
         self.entries[key.0].session.number()
     }
 
@@ -157,44 +167,53 @@ impl SessionTable {
         keys.map(|(key, _)| SessionKey(key)).collect()
     }
 
-    /// A mark that no session has.
-    pub(crate) fn next_mark(&mut self) -> u32 {
-        self.mark = self.mark.wrapping_add(1);
-        if self.mark == 0 {
-            // Once in four billion messages.
-            self.entries.iter_mut().for_each(|entry| entry.mark = 0);
-            self.mark = 1;
+    /// Returns a stamp that no session carries yet, for routing one message.
+    pub(crate) fn next_match_stamp(&mut self) -> u32 {
+        self.last_match_stamp = self.last_match_stamp.wrapping_add(1);
+        if self.last_match_stamp == 0 {
+            // Wraps around once in four billion messages.
+            self.entries
+                .iter_mut()
+                .for_each(|entry| entry.match_stamp = 0);
+            self.last_match_stamp = 1;
         }
-        self.mark
+        self.last_match_stamp
     }
 
-    /// Marks the session as the target of that number; returns the number under which
-    /// it was marked before.
-    pub(crate) fn mark(&mut self, key: SessionKey, mark: u32, target: usize) -> Option<usize> {
+    /// Records that the message identified by `stamp` is delivered to the session as entry
+    /// `target_index` of its target list. If the session has already matched this message, returns
+    /// the earlier index instead.
+    pub(crate) fn stamp(
+        &mut self,
+        key: SessionKey,
+        stamp: u32,
+        target_index: usize,
+    ) -> Option<usize> {
         let entry = &mut self.entries[key.0];
-        if entry.mark == mark {
-            return Some(entry.target as usize);
+        if entry.match_stamp == stamp {
+            return Some(entry.target_index as usize);
         }
-        entry.mark = mark;
-        entry.target = target as u32;
+        entry.match_stamp = stamp;
+        entry.target_index = target_index as u32;
         None
     }
 }
 
 impl SessionEntry {
-    /// When the session has to be looked at, if it will not be before. Not far ahead,
-    /// though it has nothing to do by then: a session that is gone leaves that behind.
-    pub(crate) fn arm(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
+    /// Returns the deadline for a new timer, or `None` if there is no timeout or an earlier timer
+    /// is pending. The delay is capped because timers cannot be cancelled: a removed session's
+    /// timer stays queued until it fires.
+    pub(crate) fn arm_timer(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
         let timeout = self.session.next_timeout();
         if timeout == MonotonicTime::NEVER {
             return None;
         }
-        let at = timeout.min(now.plus_seconds(FARTHEST_LOOK_S));
-        if at >= self.armed {
+        let deadline = timeout.min(now.plus_seconds(MAX_TIMER_DELAY_S));
+        if deadline >= self.next_timer {
             return None;
         }
-        self.armed = at;
-        Some(at)
+        self.next_timer = deadline;
+        Some(deadline)
     }
 }
 
@@ -226,54 +245,55 @@ mod tests {
 
     const START: MonotonicTime = MonotonicTime::from_millis(1_000);
 
-    /// The session of a client with that keep alive, and the moment when that is over.
+    /// Returns a session with the given keep-alive, and the time at which it times out.
     fn session(keep_alive_s: u16) -> (Session, MonotonicTime) {
         let mut connect = Connect::new(Version::V5, "client");
         connect.keep_alive_s = keep_alive_s;
-        let opening =
-            ConnectParams::negotiate(&connect, &Limits::default(), || panic!("it has an id"));
-        let session = Session::open(opening.unwrap(), SessionNumber(1), START);
+        let params = ConnectParams::negotiate(&connect, &Limits::default(), || {
+            panic!("the CONNECT has a client ID")
+        });
+        let session = Session::open(params.unwrap(), SessionNumber(1), START);
         let timeout = session.next_timeout();
         (session, timeout)
     }
 
-    /// The moments at which it is looked at, until its keep alive is over.
-    fn looks(keep_alive_s: u16) -> Vec<MonotonicTime> {
+    /// Returns the deadlines of all timers set until the keep-alive times out.
+    fn timer_deadlines(keep_alive_s: u16) -> Vec<MonotonicTime> {
         let (session, timeout) = session(keep_alive_s);
         let mut table = SessionTable::new(7);
         let key = table.insert(session, Epoch::new(Revision::new(1)), None);
         let entry = &mut table[key];
-        let mut looks = Vec::new();
+        let mut deadlines = Vec::new();
         let mut now = START;
         while now < timeout
-            && let Some(at) = entry.arm(now)
+            && let Some(deadline) = entry.arm_timer(now)
         {
-            assert!(now < at && at <= timeout);
-            assert_eq!(entry.arm(now), None, "twice for one look");
-            entry.armed = MonotonicTime::NEVER;
-            looks.push(at);
-            now = at;
+            assert!(now < deadline && deadline <= timeout);
+            assert_eq!(entry.arm_timer(now), None, "timer was armed twice");
+            entry.next_timer = MonotonicTime::NEVER;
+            deadlines.push(deadline);
+            now = deadline;
         }
-        looks
+        deadlines
     }
 
     #[test]
-    fn a_session_is_looked_at_in_time() {
+    fn timer_fires_at_keep_alive_timeout() {
         let (_, timeout) = session(60);
-        assert_eq!(looks(60), [timeout]);
-        assert_eq!(looks(0), []);
+        assert_eq!(timer_deadlines(60), [timeout]);
+        assert_eq!(timer_deadlines(0), []);
     }
 
-    /// A client that comes again and again with a new session leaves each look behind.
+    /// Otherwise a client that keeps reconnecting with new sessions would pile up stale timers.
     #[test]
-    fn no_look_is_far_ahead() {
+    fn long_timeout_is_split_into_bounded_timers() {
         let (_, timeout) = session(u16::MAX);
-        let looks = looks(u16::MAX);
-        assert_eq!(looks.last(), Some(&timeout));
-        let mut before = START;
-        for look in looks {
-            assert!(before.millis_until(look) <= 600_000);
-            before = look;
+        let deadlines = timer_deadlines(u16::MAX);
+        assert_eq!(deadlines.last(), Some(&timeout));
+        let mut previous = START;
+        for deadline in deadlines {
+            assert!(previous.millis_until(deadline) <= 600_000);
+            previous = deadline;
         }
     }
 }

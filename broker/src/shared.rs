@@ -1,4 +1,8 @@
-//! What the reactors of a broker have in common.
+//! The state shared by all reactors (event-loop threads) of a broker: configuration, router,
+//! mailboxes and the node's lease.
+//!
+//! It also submits the reactors' queued commands to the cluster and routes the replies back to
+//! them.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,110 +17,113 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::time::MonotonicTime;
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::arrivals::PendingRetained;
 use crate::authentication::Authenticator;
 use crate::config::BrokerConfig;
 use crate::control_plane::{Committed, ControlPlane, Unavailable, VisibilityWait};
 use crate::listener::Listener;
+use crate::log_throttle::LogThrottle;
 use crate::mailbox::{Mailbox, ReactorEvent};
 use crate::message_log::MessageLog;
 use crate::metrics::Metrics;
-use crate::neighbours::{Peers, ServingLease};
+use crate::peers::{Peers, ServingLease};
+use crate::pending_retained::PendingRetained;
 use crate::proposals::{ProposalResult, Proposals, Waiter};
 use crate::reactor::Clock;
-use crate::remark::LogThrottle;
 use crate::routing::Router;
-use crate::seat::ReactorNumber;
+use crate::session_addr::ReactorNumber;
 
-/// How often a broker that stops looks whether it may propose more.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// What a broker that stops gives other nodes to take its last messages.
-const LAST_MESSAGES: Duration = Duration::from_secs(1);
+/// How often to poll for conditions that have no wake-up, such as progress during shutdown.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a stopping broker waits for its last messages to be forwarded or logged.
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Shared {
     pub(crate) config: BrokerConfig,
-    /// In the order of the configuration.
+    /// In configuration order.
     pub(crate) listeners: Vec<Listener>,
     pub(crate) control: Arc<dyn ControlPlane>,
-    pub(crate) doorkeeper: Authenticator,
+    pub(crate) authenticator: Authenticator,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) not_retained_remark: LogThrottle,
-    pub(crate) unfinished_remark: LogThrottle,
-    pub(crate) sessions_remark: LogThrottle,
-    pub(crate) not_accepted_remark: LogThrottle,
-    pub(crate) refused_remark: LogThrottle,
-    /// The brokers of other nodes.
-    pub(crate) neighbours: Peers,
+    pub(crate) not_retained_throttle: LogThrottle,
+    pub(crate) partial_packet_throttle: LogThrottle,
+    pub(crate) max_sessions_throttle: LogThrottle,
+    pub(crate) accept_error_throttle: LogThrottle,
+    pub(crate) rejected_frame_throttle: LogThrottle,
+    /// The links to the brokers of other nodes.
+    pub(crate) peers: Peers,
     pub(crate) proposals: Proposals,
-    pub(crate) arrivals: PendingRetained,
+    pub(crate) pending_retained: PendingRetained,
     pub(crate) log: MessageLog,
-    /// One for each reactor.
+    /// One per reactor.
     pub(crate) mailboxes: Vec<Mailbox>,
-    /// What is held of unfinished packets: of clients that are not in yet, and of others.
-    pub(crate) guest_bytes: Arc<AtomicUsize>,
-    pub(crate) client_bytes: Arc<AtomicUsize>,
+    /// Bytes of partial packets buffered for connections whose CONNECT has not been accepted yet.
+    pub(crate) pre_connect_partial_bytes: Arc<AtomicUsize>,
+    /// Bytes of partial packets buffered for connected clients.
+    pub(crate) connected_partial_bytes: Arc<AtomicUsize>,
     router: RwLock<Router>,
-    /// The moment at which this node's tenure ends, in milliseconds.
-    serves_until: AtomicU64,
-    /// How many reactors have sent their clients away.
-    pub(crate) drained: AtomicUsize,
-    sessions: AtomicU64,
-    /// How often it was asked for messages of groups.
-    pub(crate) group_wishes: AtomicU64,
+    /// When this node's lease to serve clients expires, in monotonic milliseconds.
+    lease_expiry_ms: AtomicU64,
+    /// How many reactors have disconnected their clients during shutdown.
+    pub(crate) drained_reactors: AtomicUsize,
+    next_session_number: AtomicU64,
+    /// Numbers the fetches from the message log for shared subscriptions.
+    pub(crate) group_fetch_seq: AtomicU64,
     random: SystemRandom,
 }
 
-/// What became of commands, by the reactors that asked for them.
-struct Answers(Vec<Vec<ProposalResult>>);
+/// Command outcomes, grouped by the reactor that proposed them.
+struct ResultsByReactor(Vec<Vec<ProposalResult>>);
 
-impl Answers {
+impl ResultsByReactor {
     fn new(reactors: usize) -> Self {
         Self((0..reactors).map(|_| Vec::new()).collect())
     }
 
-    fn add(&mut self, reactor: ReactorNumber, answer: ProposalResult) {
-        self.0[reactor.index()].push(answer);
+    fn add(&mut self, reactor: ReactorNumber, result: ProposalResult) {
+        self.0[reactor.index()].push(result);
     }
 
     fn is_empty(&self) -> bool {
         self.0.iter().all(Vec::is_empty)
     }
 
-    /// Also who waits for nothing is told: it sees to what was gathered meanwhile.
-    fn put_into(self, mailboxes: &[Mailbox]) {
-        for (mailbox, answers) in mailboxes.iter().zip(self.0) {
-            if !answers.is_empty() {
-                mailbox.put(ReactorEvent::Decided(answers));
+    /// Also sends results that need no handling: they wake the reactor, which then proposes the
+    /// commands queued in the meantime.
+    fn send_to(self, mailboxes: &[Mailbox]) {
+        for (mailbox, results) in mailboxes.iter().zip(self.0) {
+            if !results.is_empty() {
+                mailbox.push(ReactorEvent::ProposalResults(results));
             }
         }
     }
 }
 
-/// What others have to know before somebody is answered.
+/// A revision that all nodes must have applied before a client gets its response.
 #[derive(Clone, Copy, Debug)]
-struct Wait {
-    patience: VisibilityWait,
-    heeded: Revision,
-    /// It was decided just now, and some may not know it yet.
+struct VisibilityBarrier {
+    wait: VisibilityWait,
+    required_revision: Revision,
+    /// The revision has only just been committed, so some nodes may not have applied it yet.
     is_new: bool,
 }
 
-impl Wait {
-    fn of(patience: VisibilityWait, heeded: Revision, decided: Revision) -> Self {
+impl VisibilityBarrier {
+    fn new(wait: VisibilityWait, required_revision: Revision, commit_revision: Revision) -> Self {
         Self {
-            patience,
-            heeded,
-            is_new: heeded >= decided,
+            wait,
+            required_revision,
+            is_new: required_revision >= commit_revision,
         }
     }
 
-    /// Nobody who has asked again for what he had waits for somebody else's news.
-    fn is_like(self, other: Self) -> bool {
-        (self.patience, self.is_new) == (other.patience, other.is_new)
+    /// New and old revisions are kept apart, so that a client that repeats an existing subscription
+    /// does not wait for another client's new one.
+    fn can_merge_with(self, other: Self) -> bool {
+        (self.wait, self.is_new) == (other.wait, other.is_new)
     }
 }
 
@@ -125,113 +132,117 @@ impl Shared {
         config: BrokerConfig,
         listeners: Vec<Listener>,
         control: Arc<dyn ControlPlane>,
-        doorkeeper: Authenticator,
+        authenticator: Authenticator,
         mailboxes: Vec<Mailbox>,
-        neighbours: Peers,
+        peers: Peers,
         clock: Clock,
     ) -> Self {
         Self {
             router: RwLock::new(Router::new(
                 config.hash_seed,
                 config.shared_strategy,
-                config.keeps_qos_0,
+                config.keep_qos_0,
             )),
             proposals: Proposals::default(),
-            arrivals: PendingRetained::default(),
+            pending_retained: PendingRetained::default(),
             log: MessageLog::default(),
-            guest_bytes: Arc::default(),
-            client_bytes: Arc::default(),
+            pre_connect_partial_bytes: Arc::default(),
+            connected_partial_bytes: Arc::default(),
             mailboxes,
             config,
             listeners,
             control,
-            doorkeeper,
+            authenticator,
             clock,
             metrics: Arc::default(),
-            not_retained_remark: LogThrottle::default(),
-            unfinished_remark: LogThrottle::default(),
-            sessions_remark: LogThrottle::default(),
-            not_accepted_remark: LogThrottle::default(),
-            refused_remark: LogThrottle::default(),
-            neighbours,
-            serves_until: AtomicU64::new(MonotonicTime::NEVER.millis()),
-            drained: AtomicUsize::new(0),
-            sessions: AtomicU64::new(1),
-            group_wishes: AtomicU64::new(0),
+            not_retained_throttle: LogThrottle::default(),
+            partial_packet_throttle: LogThrottle::default(),
+            max_sessions_throttle: LogThrottle::default(),
+            accept_error_throttle: LogThrottle::default(),
+            rejected_frame_throttle: LogThrottle::default(),
+            peers,
+            lease_expiry_ms: AtomicU64::new(MonotonicTime::NEVER.millis()),
+            drained_reactors: AtomicUsize::new(0),
+            next_session_number: AtomicU64::new(1),
+            group_fetch_seq: AtomicU64::new(0),
             random: SystemRandom::new(),
         }
     }
 
+    /// Returns whether this deliberate bug is enabled. Used to test the consistency checkers.
     pub(crate) fn is_mutant(&self, mutant: Mutant) -> bool {
-        self.config.planted.is(mutant)
+        self.config.mutant.is(mutant)
     }
 
-    /// Has the reactors know when it changes whether this node may serve. That its tenure has
-    /// ended, they see by themselves.
-    pub(crate) fn serve(&self, tenure: ServingLease) {
-        let until = match tenure {
-            ServingLease::Over => MonotonicTime::from_millis(0),
-            ServingLease::Until(end) => self.clock.moment_of(end),
-            ServingLease::Lasting => MonotonicTime::NEVER,
+    /// Updates the lease, and notifies the reactors if that changes whether the node may serve
+    /// clients. Reactors detect the lease running out on their own.
+    pub(crate) fn set_lease(&self, lease: ServingLease) {
+        let expiry = match lease {
+            ServingLease::Expired => MonotonicTime::from_millis(0),
+            ServingLease::Until(instant) => self.clock.monotonic_at(instant),
+            ServingLease::Unlimited => MonotonicTime::NEVER,
         };
-        let before = self.serves_until.swap(until.millis(), Ordering::SeqCst);
-        // Not sooner: a reactor that has stopped by the end of before looked at the clock
-        // earlier, and has to be told that it may go on.
+        let previous_ms = self.lease_expiry_ms.swap(expiry.millis(), Ordering::SeqCst);
+        // Read the clock after the swap. A reactor that stopped because of the previous expiry read
+        // it earlier, so it is certain to be told to resume.
         let now = self.clock.now();
-        let (served, serves) = (now.millis() < before, now < until);
-        // A reactor that has nothing to do does not see that time is up.
-        let is_over = !serves && before != until.millis();
-        if served != serves || is_over {
+        let (was_valid, is_valid) = (now.millis() < previous_ms, now < expiry);
+        // An idle reactor would not notice that the lease has expired.
+        let is_newly_expired = !is_valid && previous_ms != expiry.millis();
+        if was_valid != is_valid || is_newly_expired {
             for mailbox in &self.mailboxes {
-                mailbox.put(ReactorEvent::Tenure);
+                mailbox.push(ReactorEvent::LeaseChanged);
             }
         }
     }
 
-    pub(crate) fn serves_at(&self, now: MonotonicTime) -> bool {
-        now.millis() < self.serves_until.load(Ordering::SeqCst)
+    pub(crate) fn has_lease_at(&self, now: MonotonicTime) -> bool {
+        now.millis() < self.lease_expiry_ms.load(Ordering::SeqCst)
     }
 
-    /// Not to be guessed by who has not seen it.
+    /// Returns a cryptographically secure random number.
     pub(crate) fn random(&self) -> u64 {
         let mut bytes = [0; 8];
-        self.fill(&mut bytes);
+        self.fill_random(&mut bytes);
         u64::from_le_bytes(bytes)
     }
 
-    /// Printable letters without a comma, not to be guessed either.
+    /// Returns an unpredictable SCRAM nonce: printable characters without a comma.
     pub(crate) fn nonce(&self) -> String {
         let mut bytes = [0; 18];
-        self.fill(&mut bytes);
+        self.fill_random(&mut bytes);
         BASE64.encode(&bytes)
     }
 
-    fn fill(&self, bytes: &mut [u8]) {
+    fn fill_random(&self, bytes: &mut [u8]) {
         if let Err(error) = self.random.fill(bytes) {
-            panic!("the system has no random numbers: {error}");
+            panic!("system random number generator failed: {error}");
         }
     }
 
-    /// Where the sessions of a client are: all of one client on one reactor.
-    #[allow(clippy::disallowed_methods, reason = "local to this process")]
-    pub(crate) fn home_of(&self, client_id: &str) -> ReactorNumber {
+    /// Returns the reactor that owns all sessions with this client ID.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the hash never leaves this process"
+    )]
+    pub(crate) fn owning_reactor(&self, client_id: &str) -> ReactorNumber {
         let hash = FixedState::with_seed(self.config.hash_seed).hash_one(client_id);
-        // Other bits of it decide on the place in a reactor's own table.
+        // Use the high bits: the low bits select the bucket in the reactor's session table.
         ReactorNumber::new((hash >> 32) as usize % self.mailboxes.len())
     }
 
-    pub(crate) fn mailbox_of(&self, client: &ClientId) -> &Mailbox {
-        &self.mailboxes[self.home_of(client.as_str()).index()]
+    pub(crate) fn mailbox_for(&self, client: &ClientId) -> &Mailbox {
+        &self.mailboxes[self.owning_reactor(client.as_str()).index()]
     }
 
-    /// Has somebody see whether the message log has anything for the group.
-    pub(crate) fn tell_of_member(&self, group: &TopicFilter) {
-        let home = self.home_of(group.as_str());
-        self.mailboxes[home.index()].put(ReactorEvent::Member(group.clone()));
+    /// Tells the reactor responsible for a shared subscription to check the message log for it.
+    pub(crate) fn notify_group_member_joined(&self, group: &TopicFilter) {
+        let owner = self.owning_reactor(group.as_str());
+        self.mailboxes[owner.index()].push(ReactorEvent::GroupMemberJoined(group.clone()));
     }
 
     pub(crate) fn router(&self) -> RwLockReadGuard<'_, Router> {
-        // A reactor that panics ends the broker.
+        // Poisoning can be ignored, because a reactor panic stops the whole broker.
         self.router.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -239,132 +250,153 @@ impl Shared {
         self.router.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Proposes what has been gathered, unless enough is on its way.
+    /// Proposes the queued commands, as far as the limit on proposals in flight allows.
     pub(crate) fn propose(self: &Arc<Self>) {
-        let has_room_again = self.proposals.take(|commands, waiters| {
+        let is_unblocked = self.proposals.submit_ready(|commands, waiters| {
             let shared = Arc::clone(self);
-            let done = move |decision| shared.answer(waiters, decision);
+            let done = move |outcome| shared.on_proposal_done(waiters, outcome);
             self.control.propose(commands, Box::new(done));
         });
-        if has_room_again {
-            self.tell_of_room();
+        if is_unblocked {
+            self.notify_capacity_available();
         }
     }
 
-    /// What the reactors have asked for in their last turns, retained messages above all:
-    /// nobody else proposes it when they are gone.
-    pub(crate) fn propose_the_rest(self: &Arc<Self>) {
-        let until = Instant::now() + self.config.drain_timeout;
+    /// Proposes the commands, above all retained messages, that the reactors left queued when they
+    /// exited. Blocks for at most `drain_timeout`.
+    pub(crate) fn flush_proposals(self: &Arc<Self>) {
+        let deadline = Instant::now() + self.config.drain_timeout;
         loop {
             self.propose();
             if self.proposals.is_empty() {
                 return;
             }
-            if Instant::now() >= until {
-                tracing::warn!("the broker stops before the cluster has all that clients wanted");
+            if Instant::now() >= deadline {
+                tracing::warn!("drain timeout reached; stopping with commands not yet proposed");
                 return;
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Another node has sent what is against the rules.
-    pub(crate) fn refuse_frame(&self, from: NodeId, detail: &dyn std::fmt::Display) {
-        self.metrics.refused_frames.fetch_add(1, Ordering::Relaxed);
-        if self.refused_remark.is_due(self.clock.now()) {
-            tracing::warn!(node = %from, %detail, "refused what another node sent");
+    /// Counts and logs a frame from another node that violated the forwarding protocol.
+    pub(crate) fn report_rejected_frame(&self, from: NodeId, detail: &dyn std::fmt::Display) {
+        self.metrics.rejected_frames.fetch_add(1, Ordering::Relaxed);
+        if self.rejected_frame_throttle.should_log(self.clock.now()) {
+            tracing::warn!(node = %from, %detail, "rejected invalid frame from peer");
         }
     }
 
-    /// Among it is what groups have members for elsewhere, whose publishers were told already.
-    pub(crate) fn send_the_rest(&self) {
-        let until = Instant::now() + LAST_MESSAGES;
-        let is_done = || self.neighbours.have_all() && self.log.is_written();
-        while !is_done() && Instant::now() < until {
-            std::thread::sleep(LOOK_EVERY);
+    /// Waits briefly for outstanding messages to be forwarded and logged. They include messages
+    /// redirected to shared subscription members on other nodes, whose publishers have already been
+    /// acknowledged.
+    pub(crate) fn flush_messages(&self) {
+        let deadline = Instant::now() + SHUTDOWN_FLUSH_TIMEOUT;
+        let is_done = || self.peers.is_flushed() && self.log.is_flushed();
+        while !is_done() && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    pub(crate) fn tell_of_room(&self) {
-        self.neighbours.tell_of_room();
+    pub(crate) fn notify_capacity_available(&self) {
+        self.peers.notify_capacity_available();
         for mailbox in &self.mailboxes {
-            mailbox.put(ReactorEvent::Room);
+            mailbox.push(ReactorEvent::CapacityAvailable);
         }
     }
 
-    /// Tells all who wait for it what became of a proposal. What other nodes have to know
-    /// before anybody may rely on it waits for them.
-    fn answer(self: &Arc<Self>, waiters: Vec<Waiter>, decision: Result<Committed, Unavailable>) {
-        self.proposals.answered(&waiters);
-        let (revision, mut replies) = match decision {
-            Ok(decided) if decided.replies.len() != waiters.len() => {
-                // This may be anybody's thread; the end of a reactor is the broker's.
-                return self.mailboxes[0].put(ReactorEvent::Mismatch {
+    /// Sends the results of a proposal to the reactors that wait for them. Results that other nodes
+    /// must apply first are held back until they have, or the wait runs out.
+    fn on_proposal_done(
+        self: &Arc<Self>,
+        waiters: Vec<Waiter>,
+        outcome: Result<Committed, Unavailable>,
+    ) {
+        self.proposals.complete(&waiters);
+        let (revision, mut replies) = match outcome {
+            Ok(committed) if committed.replies.len() != waiters.len() => {
+                // This callback may run on any thread, so let a reactor fail, which stops the
+                // broker.
+                return self.mailboxes[0].push(ReactorEvent::ReplyCountMismatch {
                     commands: waiters.len(),
-                    replies: decided.replies.len(),
+                    replies: committed.replies.len(),
                 });
             }
-            Ok(decided) => (Some(decided.revision), decided.replies.into_iter()),
+            Ok(committed) => (Some(committed.revision), committed.replies.into_iter()),
             Err(unavailable) => {
-                tracing::warn!(%unavailable, commands = waiters.len(), "nothing is decided");
+                tracing::warn!(%unavailable, commands = waiters.len(), "proposal failed; outcome unknown");
                 (None, Vec::new().into_iter())
             }
         };
-        let are_others = self.neighbours.are_there();
-        let mut now = Answers::new(self.mailboxes.len());
-        let mut later: Vec<(Wait, Answers)> = Vec::new();
+        let has_peers = self.peers.has_peers();
+        let mut immediate = ResultsByReactor::new(self.mailboxes.len());
+        let mut deferred: Vec<(VisibilityBarrier, ResultsByReactor)> = Vec::new();
         for Waiter {
-            reactor, purpose, ..
+            reactor,
+            continuation: purpose,
+            ..
         } in waiters
         {
             let reply = replies.next();
-            let is_granted = !matches!(reply, None | Some(Reply::Rejected(_) | Reply::Awaited));
-            let waits = are_others && is_granted && !self.is_mutant(Mutant::SubackAtCommit);
-            let wait = purpose.patience().filter(|_| waits);
-            let wait = wait.zip(revision).map(|(patience, revision)| match reply {
-                Some(Reply::Subscribed { since }) => Wait::of(patience, since, revision),
-                _ => Wait::of(patience, revision, revision),
-            });
-            let answer = ProposalResult {
-                purpose,
+            let is_granted = !matches!(
+                reply,
+                None | Some(Reply::Rejected(_) | Reply::HandoverPending)
+            );
+            let needs_visibility =
+                has_peers && is_granted && !self.is_mutant(Mutant::SubackAtCommit);
+            let visibility_wait = purpose.visibility_wait().filter(|_| needs_visibility);
+            let barrier = visibility_wait
+                .zip(revision)
+                .map(|(wait, revision)| match reply {
+                    Some(Reply::Subscribed { since }) => {
+                        VisibilityBarrier::new(wait, since, revision)
+                    }
+                    _ => VisibilityBarrier::new(wait, revision, revision),
+                });
+            let result = ProposalResult {
+                continuation: purpose,
                 reply,
                 revision: revision.unwrap_or_default(),
             };
-            let Some(wait) = wait else {
-                now.add(reactor, answer);
+            let Some(barrier) = barrier else {
+                immediate.add(reactor, result);
                 continue;
             };
-            let is_like = |(other, _): &(Wait, Answers)| other.is_like(wait);
-            let at = later.iter().position(is_like).unwrap_or_else(|| {
-                later.push((wait, Answers::new(self.mailboxes.len())));
-                later.len() - 1
+            let is_mergeable =
+                |(other, _): &(VisibilityBarrier, ResultsByReactor)| other.can_merge_with(barrier);
+            let index = deferred.iter().position(is_mergeable).unwrap_or_else(|| {
+                deferred.push((barrier, ResultsByReactor::new(self.mailboxes.len())));
+                deferred.len() - 1
             });
-            let (together, answers) = &mut later[at];
-            together.heeded = together.heeded.max(wait.heeded);
-            answers.add(reactor, answer);
+            let (merged, results) = &mut deferred[index];
+            merged.required_revision = merged.required_revision.max(barrier.required_revision);
+            results.add(reactor, result);
         }
-        if now.is_empty() && !later.is_empty() {
-            // Somebody has to see to what was gathered meanwhile.
-            self.mailboxes[0].put(ReactorEvent::Decided(Vec::new()));
+        if immediate.is_empty() && !deferred.is_empty() {
+            // Wake a reactor to propose the commands queued in the meantime.
+            self.mailboxes[0].push(ReactorEvent::ProposalResults(Vec::new()));
         }
-        for (wait, answers) in later {
+        for (barrier, results) in deferred {
             let shared = Arc::clone(self);
-            let then = move |have_all: bool| {
-                if !have_all {
-                    let unseen = &shared.metrics.answered_early;
-                    unseen.fetch_add(1, Ordering::Relaxed);
+            let on_visible = move |is_visible: bool| {
+                if !is_visible {
+                    let timeouts = &shared.metrics.visibility_timeouts;
+                    timeouts.fetch_add(1, Ordering::Relaxed);
                 }
-                answers.put_into(&shared.mailboxes);
+                results.send_to(&shared.mailboxes);
             };
-            let Wait {
-                heeded, patience, ..
-            } = wait;
-            self.control.when_heeded(heeded, patience, Box::new(then));
+            let VisibilityBarrier {
+                required_revision,
+                wait,
+                ..
+            } = barrier;
+            self.control
+                .when_visible(required_revision, wait, Box::new(on_visible));
         }
-        now.put_into(&self.mailboxes);
+        immediate.send_to(&self.mailboxes);
     }
 
-    pub(crate) fn next_session(&self) -> SessionNumber {
-        SessionNumber(self.sessions.fetch_add(1, Ordering::Relaxed))
+    pub(crate) fn allocate_session_number(&self) -> SessionNumber {
+        SessionNumber(self.next_session_number.fetch_add(1, Ordering::Relaxed))
     }
 }

@@ -1,19 +1,19 @@
-//! How often something may happen: so many times a second, saved up for one second.
+//! A token bucket for rate limiting. It refills at a fixed rate per second and holds at most one
+//! second's worth of tokens.
 
 use std::num::NonZeroU64;
 
-use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::time::MonotonicTime;
 
 const SECOND_MS: u64 = 1000;
 
-/// Counts thousandths of tokens, so that a millisecond is never rounded away.
+/// Counts in thousandths of a token, so that a millisecond's refill is never rounded away.
 #[derive(Clone, Debug)]
 pub(crate) struct TokenBucket {
-    /// In a second, and at most in the bucket.
+    /// Tokens per second, which is also the capacity.
     rate: NonZeroU64,
-    thousandths: u64,
-    /// When it was last filled up.
-    at: MonotonicTime,
+    millitokens: u64,
+    refilled_at: MonotonicTime,
 }
 
 impl TokenBucket {
@@ -21,38 +21,44 @@ impl TokenBucket {
         let rate = rate.into();
         Self {
             rate,
-            thousandths: rate.get().saturating_mul(SECOND_MS),
-            at: now,
+            millitokens: rate.get().saturating_mul(SECOND_MS),
+            refilled_at: now,
         }
     }
 
+    /// Refills the bucket and returns the number of whole tokens in it.
     pub(crate) fn available(&mut self, now: MonotonicTime) -> u64 {
-        let since = self.at.millis_until(now).saturating_mul(self.rate.get());
-        let most = self.rate.get().saturating_mul(SECOND_MS);
-        self.thousandths = self.thousandths.saturating_add(since).min(most);
-        self.at = self.at.max(now);
-        self.thousandths / SECOND_MS
+        let added = self
+            .refilled_at
+            .millis_until(now)
+            .saturating_mul(self.rate.get());
+        let capacity = self.rate.get().saturating_mul(SECOND_MS);
+        self.millitokens = self.millitokens.saturating_add(added).min(capacity);
+        self.refilled_at = self.refilled_at.max(now);
+        self.millitokens / SECOND_MS
     }
 
     /// # Panics
-    /// If there are not as many.
+    /// If fewer than `tokens` are available.
     pub(crate) fn take(&mut self, tokens: u64) {
-        let thousandths = tokens.saturating_mul(SECOND_MS);
+        let millitokens = tokens.saturating_mul(SECOND_MS);
         assert!(
-            thousandths <= self.thousandths,
-            "{tokens} of {} thousandths",
-            self.thousandths
+            millitokens <= self.millitokens,
+            "cannot take {tokens} tokens: only {} millitokens available",
+            self.millitokens
         );
-        self.thousandths -= thousandths;
+        self.millitokens -= millitokens;
     }
 
-    /// When there will be as many, if none is taken until then.
+    /// Returns when `tokens` (capped at the capacity) will be available, if none are taken until
+    /// then.
     pub(crate) fn ready_at(&self, tokens: u64) -> MonotonicTime {
         let tokens = tokens.min(self.rate.get());
         let missing = tokens
             .saturating_mul(SECOND_MS)
-            .saturating_sub(self.thousandths);
-        self.at.plus_millis(missing.div_ceil(self.rate.get()))
+            .saturating_sub(self.millitokens);
+        self.refilled_at
+            .plus_millis(missing.div_ceil(self.rate.get()))
     }
 }
 
@@ -69,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn holds_one_second_and_fills_up() {
+    fn refills_up_to_one_second_of_tokens() {
         let mut bucket = TokenBucket::full(NonZeroU32::new(10).unwrap(), at(500));
         assert_eq!(bucket.available(at(500)), 10);
         bucket.take(10);
@@ -82,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_stands_still_gives_nothing() {
+    fn stopped_clock_adds_no_tokens() {
         let mut bucket = TokenBucket::full(NonZeroU64::MIN, at(0));
         bucket.take(1);
         assert_eq!((0..100).map(|_| bucket.available(at(10))).sum::<u64>(), 0);
@@ -92,26 +98,27 @@ mod tests {
 
     proptest! {
         #[test]
-        fn never_more_than_the_rate_and_no_less(
+        fn throughput_matches_rate(
             rate in 1_u64..100_000,
             steps in proptest::collection::vec(1_u64..500, 1..50),
         ) {
             let mut bucket = TokenBucket::full(NonZeroU64::new(rate).unwrap(), at(0));
             let mut now = 0;
-            let mut taken = 0;
+            let mut total_taken = 0;
             for step in steps {
                 now += step;
                 let available = bucket.available(at(now));
                 bucket.take(available);
-                taken += available;
-                prop_assert!(taken <= rate + rate * now / 1000);
+                total_taken += available;
+                prop_assert!(total_taken <= rate + rate * now / 1000);
             }
-            // All but what did not fit in at the beginning, and the fraction that is left.
-            prop_assert!(taken + 1 >= rate * now / 1000);
+            // Only the refill that overflowed the initially full bucket and a fraction of a token
+            // are missing.
+            prop_assert!(total_taken + 1 >= rate * now / 1000);
         }
 
         #[test]
-        fn what_is_promised_is_there(rate in 1_u64..1_000_000, wanted in 1_u64..1_000_000) {
+        fn tokens_are_available_at_ready_time(rate in 1_u64..1_000_000, wanted in 1_u64..1_000_000) {
             let mut bucket = TokenBucket::full(NonZeroU64::new(rate).unwrap(), at(0));
             bucket.take(rate);
             let ready = bucket.ready_at(wanted);

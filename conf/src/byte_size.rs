@@ -1,4 +1,4 @@
-//! `64KiB`, `1MB`: amounts of memory and disk as people write them.
+//! Human-readable byte sizes such as `64KiB` or `1MB`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,24 +6,24 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 
-/// A number of bytes, never zero.
+/// A non-zero number of bytes.
 ///
-/// `KB`, `MB`, `GB` count in steps of 1024, as other brokers do, and mean the
-/// same as `KiB`, `MiB`, `GiB`. Case does not matter; no unit means bytes.
+/// `KB`, `MB` and `GB` are powers of 1024, as in other MQTT brokers, and equal `KiB`, `MiB` and
+/// `GiB`. Units are case-insensitive; a bare number means bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ByteSize(u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ByteSizeError {
-    #[error("a size is a whole number and a unit of B, KB, MB or GB, like `64KB` or `1MB`")]
+    #[error("expected an integer with a unit of B, KB, MB or GB, such as `64KB` or `1MB`")]
     Malformed,
-    #[error("a size is at least one byte")]
+    #[error("size must be at least one byte")]
     Zero,
-    #[error("a size fits 64 bits")]
+    #[error("size must fit in 64 bits")]
     TooLarge,
 }
 
-/// Largest first; the first spelling is the one that is shown.
+/// Factor and spellings of each unit, largest first. `Display` uses the first spelling.
 const UNITS: [(u64, [&str; 2]); 4] = [
     (1 << 30, ["GB", "GiB"]),
     (1 << 20, ["MB", "MiB"]),
@@ -32,8 +32,11 @@ const UNITS: [(u64, [&str; 2]); 4] = [
 ];
 
 impl ByteSize {
-    pub(crate) const fn of(bytes: u64) -> Self {
-        assert!(bytes > 0, "a size of nothing");
+    /// # Panics
+    ///
+    /// Panics if `bytes` is zero.
+    pub(crate) const fn new(bytes: u64) -> Self {
+        assert!(bytes > 0, "size must not be zero");
         Self(bytes)
     }
 
@@ -54,9 +57,13 @@ impl FromStr for ByteSize {
         let unit = unit.strip_prefix(' ').unwrap_or(unit);
         let (factor, _) = UNITS
             .iter()
-            .find(|(_, spellings)| spellings.iter().any(|one| one.eq_ignore_ascii_case(unit)))
+            .find(|(_, spellings)| {
+                spellings
+                    .iter()
+                    .any(|spelling| spelling.eq_ignore_ascii_case(unit))
+            })
             .ok_or(ByteSizeError::Malformed)?;
-        // All digits, so only the range can be wrong.
+        // `number` contains only digits, so parsing can fail only by overflow.
         let number: u64 = number.parse().map_err(|_| ByteSizeError::TooLarge)?;
         match number.checked_mul(*factor) {
             None => Err(ByteSizeError::TooLarge),
@@ -68,10 +75,11 @@ impl FromStr for ByteSize {
 
 impl fmt::Display for ByteSize {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let exact = UNITS
+        let largest_exact_unit = UNITS
             .iter()
             .find(|(factor, _)| self.0.is_multiple_of(*factor));
-        let (factor, unit) = exact.map_or((1, ""), |(factor, spellings)| (*factor, spellings[0]));
+        let (factor, unit) =
+            largest_exact_unit.map_or((1, ""), |(factor, spellings)| (*factor, spellings[0]));
         write!(formatter, "{}{unit}", self.0 / factor)
     }
 }
@@ -121,8 +129,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spellings() {
-        for (text, bytes, shown) in [
+    fn parses_and_displays_units() {
+        for (text, bytes, displayed) in [
             ("1", 1, "1"),
             ("17B", 17, "17"),
             ("1000", 1000, "1000"),
@@ -134,12 +142,15 @@ mod tests {
             ("1536MiB", 1536 << 20, "1536MB"),
         ] {
             let size: ByteSize = text.parse().unwrap();
-            assert_eq!((size.bytes(), size.to_string().as_str()), (bytes, shown));
+            assert_eq!(
+                (size.bytes(), size.to_string().as_str()),
+                (bytes, displayed)
+            );
         }
     }
 
     #[test]
-    fn what_is_no_size() {
+    fn rejects_invalid_sizes() {
         for text in ["", "MB", "1.5MB", "-1", "+1", "1 MB ", "1XB", "1MBB", "é"] {
             assert_eq!(
                 text.parse::<ByteSize>(),
@@ -159,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn from_toml() {
+    fn round_trips_through_toml() {
         for (text, bytes) in [("size = \"2KB\"", 2048), ("size = 2048", 2048)] {
             let table: Table = toml::from_str(text).unwrap();
             assert_eq!(table.size.bytes(), bytes);
@@ -172,15 +183,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_reads_as_the_same(bytes in 1..=u64::MAX, shift in 0..64_u32) {
+        fn display_round_trips(bytes in 1..=u64::MAX, shift in 0..64_u32) {
             let size = ByteSize((bytes >> shift).max(1) << shift.min(30).min(bytes.leading_zeros()));
-            let shown = size.to_string();
-            prop_assert_eq!(shown.parse::<ByteSize>(), Ok(size));
-            prop_assert!(shown.len() <= size.0.to_string().len());
+            let displayed = size.to_string();
+            prop_assert_eq!(displayed.parse::<ByteSize>(), Ok(size));
+            prop_assert!(displayed.len() <= size.0.to_string().len());
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in ".{0,24}") {
+        fn parsing_never_panics_or_yields_zero(text in ".{0,24}") {
             if let Ok(size) = text.parse::<ByteSize>() {
                 prop_assert!(size.bytes() > 0);
             }

@@ -1,19 +1,22 @@
-//! What must hold between values that are right by themselves.
+//! Validation of node, cluster, transport and admin settings after each value has been parsed:
+//! rules that span several keys or need the file system. Client-facing settings are validated in
+//! `client_checks`.
 
 use std::collections::BTreeSet;
 
 use quorate_model::cluster::member::Roles;
 
 use crate::config::Config;
-use crate::cookie::{open_to_others, weakness};
+use crate::cookie::{cookie_weakness, permission_warning};
 use crate::discovery_config::{Discovery, DiscoveryStrategy, EtcdConfig};
-use crate::listener::{Listener, Protocol, collisions};
+use crate::listener::{Listener, Protocol, find_collisions};
 use crate::origin::{Origin, Origins};
 use crate::pki::check_readable;
 use crate::problem::Problem;
 use crate::setting::entry_path;
 
-pub(crate) fn check(config: &Config, origins: &Origins) -> Vec<Problem> {
+/// Returns every problem found; any of them prevents the node from starting.
+pub(crate) fn check_node(config: &Config, origins: &Origins) -> Vec<Problem> {
     let mut problems = Vec::new();
     problems.extend(check_discovery(config, origins));
     problems.extend(check_cookie(config, origins));
@@ -22,11 +25,12 @@ pub(crate) fn check(config: &Config, origins: &Origins) -> Vec<Problem> {
     problems.extend(check_pki(config, origins));
     problems.extend(check_dial(config, origins));
     problems.extend(check_admin(config, origins));
-    problems.extend(collisions(&listeners(config)));
+    problems.extend(find_collisions(&bound_sockets(config)));
     problems
 }
 
-fn listeners(config: &Config) -> Vec<Listener> {
+/// All sockets that the node will bind.
+fn bound_sockets(config: &Config) -> Vec<Listener> {
     let mut listeners = vec![
         Listener {
             key: "transport.bind".to_owned(),
@@ -39,8 +43,8 @@ fn listeners(config: &Config) -> Vec<Listener> {
             address: config.admin.bind,
         },
     ];
-    let for_clients = config.listeners.enabled.iter();
-    listeners.extend(for_clients.map(|listener| Listener {
+    let mqtt_listeners = config.listeners.enabled.iter();
+    listeners.extend(mqtt_listeners.map(|listener| Listener {
         key: format!("{}.bind", listener.id.section()),
         protocol: listener.id.kind.protocol(),
         address: listener.bind,
@@ -48,50 +52,52 @@ fn listeners(config: &Config) -> Vec<Listener> {
     listeners
 }
 
-/// Files with secrets that others may read are warned of.
-pub(crate) fn check_secrets(config: &Config) -> Vec<Problem> {
-    let own = config.transport.pki.iter().map(|pki| &pki.key);
+/// Warns about private keys and the SCRAM user file if other users can read them.
+pub(crate) fn secret_file_warnings(config: &Config) -> Vec<Problem> {
+    let transport_key = config.transport.pki.iter().map(|pki| &pki.key);
     let listeners = config.listeners.enabled.iter();
-    let shown_to_clients = listeners.filter_map(|listener| Some(&listener.tls()?.key));
-    let users = config.auth.scram_users.iter();
-    let etcd = match &config.cluster.discovery {
+    let listener_keys = listeners.filter_map(|listener| Some(&listener.tls()?.key));
+    let users_file = config.auth.scram_users.iter();
+    let etcd_key = match &config.cluster.discovery {
         Discovery::Etcd(etcd) => etcd.key.as_ref(),
         _ => None,
     };
-    let files: BTreeSet<_> = own
-        .chain(shown_to_clients)
-        .chain(users)
-        .chain(etcd)
+    let files: BTreeSet<_> = transport_key
+        .chain(listener_keys)
+        .chain(users_file)
+        .chain(etcd_key)
         .collect();
     files
         .into_iter()
-        .filter_map(|file| open_to_others(file))
+        .filter_map(|file| permission_warning(file))
         .collect()
 }
 
-/// What a strategy needs beside its own values.
+/// Checks that the discovery strategy suits the node's roles and has the settings it needs.
 fn check_discovery(config: &Config, origins: &Origins) -> Vec<Problem> {
     let cluster = &config.cluster;
     let roles = config.node.roles;
     let strategy = cluster.discovery.strategy();
-    let about = |key: &str, what: String, hint: &str| {
-        let problem = Problem::new(what).about(key).from(origins.of(key));
+    let problem_for = |key: &str, message: String, hint: &str| {
+        let problem = Problem::new(message)
+            .for_key(key)
+            .with_origin(origins.get(key));
         problem.with_hint(hint)
     };
     let mut problems = Vec::new();
     let is_manual = strategy == DiscoveryStrategy::Manual;
     if is_manual && roles == Roles::Replicant {
-        problems.push(about(
+        problems.push(problem_for(
             "cluster.discovery_strategy",
-            "a replicant finds its cores by discovery; `manual` is for cores alone".to_owned(),
-            "set cluster.discovery_strategy to \"static\", and cluster.static.seeds to some cores",
+            "a replicant needs discovery to find cores; `manual` works only for cores".to_owned(),
+            "set cluster.discovery_strategy to \"static\" and list cores in cluster.static.seeds",
         ));
     }
     if is_manual && roles.is_core() && cluster.bootstrap_expect.is_some() {
-        problems.push(about(
+        problems.push(problem_for(
             "cluster.bootstrap_expect",
-            "with `manual`, a core finds no others to form a cluster with".to_owned(),
-            "set cluster.discovery_strategy, or leave this out: a first core forms a cluster of one",
+            "the `manual` strategy cannot discover other cores to form a cluster with".to_owned(),
+            "set cluster.discovery_strategy, or remove this key to form a single-core cluster",
         ));
     }
     let needs_cookie = match strategy {
@@ -101,46 +107,51 @@ fn check_discovery(config: &Config, origins: &Origins) -> Vec<Problem> {
     };
     if needs_cookie && config.node.cookie.is_none() {
         let strategy = strategy.as_str();
-        problems.push(about(
+        problems.push(problem_for(
             "cluster.discovery_strategy",
-            format!("with `{strategy}`, nodes know each other by a secret that all of them have"),
-            "set node.cookie to the same on all nodes; `openssl rand -hex 32` makes one",
+            format!(
+                "`{strategy}` requires a shared secret so that nodes can authenticate each other"
+            ),
+            "set the same node.cookie on all nodes; generate one with `openssl rand -hex 32`",
         ));
     }
     match &cluster.discovery {
-        Discovery::Static { seeds } if seeds.is_empty() => problems.push(about(
+        Discovery::Static { seeds } if seeds.is_empty() => problems.push(problem_for(
             "cluster.discovery_strategy",
-            "`static` needs to know where cores are".to_owned(),
-            "set cluster.static.seeds, like [\"core1@10.0.0.1\", \"core2@10.0.0.2:4370\"]",
+            "`static` requires at least one seed".to_owned(),
+            "set cluster.static.seeds, such as [\"core1@10.0.0.1\", \"core2@10.0.0.2:4370\"]",
         )),
-        Discovery::Mcast(mcast) if mcast.ports.is_empty() => problems.push(about(
+        Discovery::Mcast(mcast) if mcast.ports.is_empty() => problems.push(problem_for(
             "cluster.mcast.ports",
-            "there is no port to listen at".to_owned(),
-            "leave it out for 4369 and 4370",
+            "at least one port is required".to_owned(),
+            "remove this key to use ports 4369 and 4370",
         )),
-        Discovery::Etcd(etcd) => problems.extend(check_etcd(etcd, about)),
+        Discovery::Etcd(etcd) => problems.extend(check_etcd(etcd, problem_for)),
         _ => {}
     }
     problems
 }
 
-fn check_etcd(etcd: &EtcdConfig, about: impl Fn(&str, String, &str) -> Problem) -> Vec<Problem> {
+fn check_etcd(
+    etcd: &EtcdConfig,
+    problem_for: impl Fn(&str, String, &str) -> Problem,
+) -> Vec<Problem> {
     let mut problems = Vec::new();
     if etcd.servers.is_empty() {
-        problems.push(about(
+        problems.push(problem_for(
             "cluster.etcd.server",
-            "there is no server to ask".to_owned(),
-            "leave it out for http://127.0.0.1:2379",
+            "at least one server is required".to_owned(),
+            "remove this key to use http://127.0.0.1:2379",
         ));
     }
     if etcd.servers.iter().any(|server| server.is_tls) && etcd.ca.is_none() {
-        problems.push(about(
+        problems.push(problem_for(
             "cluster.etcd.server",
-            "a server with https:// is believed by its authority, and none is set".to_owned(),
-            "set cluster.etcd.ca to the file with the certificate that signed the server's",
+            "an https:// server requires a CA certificate".to_owned(),
+            "set cluster.etcd.ca to the CA that signed the server's certificate",
         ));
     }
-    for (given, missing, one, other) in [
+    for (is_set, is_other_missing, key, other_key) in [
         (
             etcd.user.is_some(),
             etcd.password.is_none(),
@@ -156,55 +167,57 @@ fn check_etcd(etcd: &EtcdConfig, about: impl Fn(&str, String, &str) -> Problem) 
         (etcd.cert.is_some(), etcd.key.is_none(), "cert", "key"),
         (etcd.key.is_some(), etcd.cert.is_none(), "key", "cert"),
     ] {
-        if given && missing {
-            problems.push(about(
-                &format!("cluster.etcd.{one}"),
-                format!("needs cluster.etcd.{other} as well"),
-                "set both, or neither",
+        if is_set && is_other_missing {
+            problems.push(problem_for(
+                &format!("cluster.etcd.{key}"),
+                format!("also requires cluster.etcd.{other_key}"),
+                "set both or neither",
             ));
         }
     }
     problems
 }
 
+/// Rejects a weak cookie (the cluster's shared secret) unless the transport is loopback-only.
 fn check_cookie(config: &Config, origins: &Origins) -> Option<Problem> {
-    let weakness = weakness(config.node.cookie.as_ref()?)?;
+    let weakness = cookie_weakness(config.node.cookie.as_ref()?)?;
     let transport = &config.transport;
-    let exposed = if !transport.bind.ip().to_canonical().is_loopback() {
+    let exposed_address = if !transport.bind.ip().to_canonical().is_loopback() {
         format!("transport.bind {}", transport.bind)
     } else if !transport.advertise.is_loopback() {
         format!("transport.advertise {}", transport.advertise)
     } else {
         return None;
     };
-    let problem = Problem::new(format!("{weakness}, and {exposed} is not loopback"))
-        .about("node.cookie")
-        .from(origins.of("node.cookie"))
-        .with_hint("make one with `openssl rand -hex 32`, or leave it out and join by token");
+    let problem = Problem::new(format!("{weakness}, and {exposed_address} is not loopback"))
+        .for_key("node.cookie")
+        .with_origin(origins.get("node.cookie"))
+        .with_hint("generate one with `openssl rand -hex 32`, or remove it and use join tokens");
     Some(problem)
 }
 
-fn is_derived(origins: &Origins) -> bool {
-    *origins.of("transport.advertise") == Origin::NAME_AND_BIND
+/// Whether `transport.advertise` is unset and was derived from `node.name` and `transport.bind`.
+fn is_advertise_derived(origins: &Origins) -> bool {
+    *origins.get("transport.advertise") == Origin::NAME_AND_BIND
 }
 
 fn check_advertised_host(config: &Config, origins: &Origins) -> Option<Problem> {
     let advertise = &config.transport.advertise;
     let problem = if !advertise.is_wildcard() {
         return None;
-    } else if is_derived(origins) {
+    } else if is_advertise_derived(origins) {
         Problem::new(format!(
-            "nobody can connect to {}, which transport.advertise takes from here",
+            "transport.advertise defaults to this host, but peers cannot connect to {}",
             advertise.host()
         ))
-        .about("node.name")
-        .from(origins.of("node.name"))
-        .with_hint("set transport.advertise, or name the node by an address of its own")
+        .for_key("node.name")
+        .with_origin(origins.get("node.name"))
+        .with_hint("set transport.advertise, or use a reachable host in node.name")
     } else {
-        Problem::new(format!("nobody can connect to {advertise}"))
-            .about("transport.advertise")
-            .from(origins.of("transport.advertise"))
-            .with_hint("set an address of this machine, like 10.0.0.1:4370")
+        Problem::new(format!("peers cannot connect to {advertise}"))
+            .for_key("transport.advertise")
+            .with_origin(origins.get("transport.advertise"))
+            .with_hint("use an address of this machine, such as 10.0.0.1:4370")
     };
     Some(problem)
 }
@@ -212,16 +225,16 @@ fn check_advertised_host(config: &Config, origins: &Origins) -> Option<Problem> 
 fn check_advertised_port(config: &Config, origins: &Origins) -> Option<Problem> {
     let problem = if config.transport.advertise.port() != 0 {
         return None;
-    } else if is_derived(origins) {
-        Problem::new("port 0 is any free port, and others would not know which")
-            .about("transport.bind")
-            .from(origins.of("transport.bind"))
-            .with_hint("set a port, or transport.advertise to where others reach it")
+    } else if is_advertise_derived(origins) {
+        Problem::new("port 0 selects a random port, which peers would not know")
+            .for_key("transport.bind")
+            .with_origin(origins.get("transport.bind"))
+            .with_hint("use a fixed port, or set transport.advertise to the address that peers use")
     } else {
-        Problem::new("nobody can connect to port 0")
-            .about("transport.advertise")
-            .from(origins.of("transport.advertise"))
-            .with_hint("set the port at which others reach this node")
+        Problem::new("peers cannot connect to port 0")
+            .for_key("transport.advertise")
+            .with_origin(origins.get("transport.advertise"))
+            .with_hint("use the port on which peers reach this node")
     };
     Some(problem)
 }
@@ -237,35 +250,36 @@ fn check_pki(config: &Config, origins: &Origins) -> Vec<Problem> {
     ];
     let unreadable = files.into_iter().filter_map(|(key, path)| {
         let problem = check_readable(path).err()?;
-        Some(problem.about(key).from(origins.of(key)))
+        Some(problem.for_key(key).with_origin(origins.get(key)))
     });
     unreadable.collect()
 }
 
+/// Rejects `transport.dial` overrides that have a wildcard address or port 0.
 fn check_dial(config: &Config, origins: &Origins) -> Vec<Problem> {
-    let dial = config.transport.dial.iter();
-    let nowhere = dial.filter(|(_, target)| target.is_wildcard() || target.port() == 0);
-    nowhere
+    let overrides = config.transport.dial.iter();
+    let undialable = overrides.filter(|(_, target)| target.is_wildcard() || target.port() == 0);
+    undialable
         .map(|(name, target)| {
             let key = entry_path("transport.dial", name.as_str());
-            Problem::new(format!("nobody can connect to {target}"))
-                .about(&key)
-                .from(origins.of(&key))
+            Problem::new(format!("cannot connect to {target}"))
+                .for_key(&key)
+                .with_origin(origins.get(&key))
         })
         .collect()
 }
 
 fn check_admin(config: &Config, origins: &Origins) -> Option<Problem> {
     let bind = config.admin.bind;
-    let is_open = !bind.ip().to_canonical().is_loopback();
-    is_open.then(|| {
+    let is_exposed = !bind.ip().to_canonical().is_loopback();
+    is_exposed.then(|| {
         Problem::new(format!(
-            "{bind} is not loopback, and the admin API has no users yet that could guard it"
+            "{bind} is not loopback, and the admin API has no authentication"
         ))
-        .about("admin.bind")
-        .from(origins.of("admin.bind"))
+        .for_key("admin.bind")
+        .with_origin(origins.get("admin.bind"))
         .with_hint(format!(
-            "set admin.bind to 127.0.0.1:{}, and use it from this machine",
+            "set admin.bind to 127.0.0.1:{} and access it from this machine",
             bind.port()
         ))
     })

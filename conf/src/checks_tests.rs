@@ -1,234 +1,249 @@
+//! Tests for the validation of node, cluster, transport and admin settings.
+
 use std::fs;
 
 use quorate_model::cluster::node_name::NodeName;
 
-use crate::{ConfigError, Discovery, Loaded, Sources, load};
+use crate::{ConfigError, Discovery, LoadedConfig, Sources, load};
 
-fn set(sets: &[&str]) -> Result<Loaded, ConfigError> {
+/// Loads the defaults with the given `--set key=value` overrides.
+fn load_with(overrides: &[&str]) -> Result<LoadedConfig, ConfigError> {
     load(&Sources {
-        sets: sets.iter().map(|set| (*set).to_owned()).collect(),
+        overrides: overrides
+            .iter()
+            .map(|setting| (*setting).to_owned())
+            .collect(),
         ..Sources::default()
     })
 }
 
-/// The one problem of these settings, as `what` and `hint`.
-fn refused(sets: &[&str]) -> (String, String) {
-    let error = set(sets).unwrap_err();
+/// Loads a configuration that must have exactly one problem, and returns its message and hint.
+fn single_problem(overrides: &[&str]) -> (String, String) {
+    let error = load_with(overrides).unwrap_err();
     let [problem] = error.problems() else {
         panic!("{error}");
     };
     let hint = problem.hint().unwrap_or_default();
-    (problem.what().to_owned(), hint.to_owned())
+    (problem.message().to_owned(), hint.to_owned())
 }
 
-fn assert_refused(sets: &[&str], what: &str, hint: &str) {
-    assert_eq!(refused(sets), (what.to_owned(), hint.to_owned()));
+fn assert_rejected(overrides: &[&str], message: &str, hint: &str) {
+    assert_eq!(
+        single_problem(overrides),
+        (message.to_owned(), hint.to_owned())
+    );
 }
 
 #[test]
-fn a_replicant_needs_to_know_where_cores_are() {
+fn replicant_requires_discovery_with_seeds() {
     let token = "node.token=qrt1-token";
-    assert_refused(
+    assert_rejected(
         &["node.roles=replicant", token],
-        "cluster.discovery_strategy: a replicant finds its cores by discovery; \
-         `manual` is for cores alone (default)",
-        "set cluster.discovery_strategy to \"static\", and cluster.static.seeds to some cores",
+        "cluster.discovery_strategy: a replicant needs discovery to find cores; `manual` works \
+         only for cores (default)",
+        "set cluster.discovery_strategy to \"static\" and list cores in cluster.static.seeds",
     );
     let strategy = "cluster.discovery_strategy=static";
-    assert_refused(
+    assert_rejected(
         &["node.roles=replicant", token, strategy],
-        "cluster.discovery_strategy: `static` needs to know where cores are \
-         (--set cluster.discovery_strategy)",
-        "set cluster.static.seeds, like [\"core1@10.0.0.1\", \"core2@10.0.0.2:4370\"]",
+        "cluster.discovery_strategy: `static` requires at least one seed (--set \
+         cluster.discovery_strategy)",
+        "set cluster.static.seeds, such as [\"core1@10.0.0.1\", \"core2@10.0.0.2:4370\"]",
     );
     let seeds = "cluster.static.seeds=core1@10.0.0.1,core2@10.0.0.2:5000";
-    let replicant = set(&["node.roles=replicant", token, strategy, seeds]).unwrap();
+    let replicant = load_with(&["node.roles=replicant", token, strategy, seeds]).unwrap();
     let Discovery::Static { seeds } = replicant.config.cluster.discovery else {
         panic!("{:?}", replicant.config.cluster.discovery);
     };
-    let dialed: Vec<String> = seeds.iter().map(|seed| seed.dial()).collect();
-    assert_eq!(dialed, ["10.0.0.1:4370", "10.0.0.2:5000"]);
+    let addresses: Vec<String> = seeds.iter().map(|seed| seed.dial_address()).collect();
+    assert_eq!(addresses, ["10.0.0.1:4370", "10.0.0.2:5000"]);
 }
 
 #[test]
-fn cores_that_find_each_other_share_a_secret() {
-    assert!(set(&["node.roles=core"]).is_ok());
+fn discovery_requires_cookie_and_bootstrap_requires_discovery() {
+    assert!(load_with(&["node.roles=core"]).is_ok());
     let seeds = "cluster.static.seeds=core1@10.0.0.1";
     let cookie = "node.cookie=0123456789abcdef0123";
     let bind = "transport.bind=127.0.0.1:4370";
     for (roles, strategy) in [("core", "static"), ("core", "etcd"), ("replicant", "mcast")] {
-        let sets = [
+        let overrides = [
             &format!("node.roles={roles}"),
             &format!("cluster.discovery_strategy={strategy}"),
             "node.token=qrt1-token",
             seeds,
             bind,
         ];
-        assert_refused(
-            &sets,
+        assert_rejected(
+            &overrides,
             &format!(
-                "cluster.discovery_strategy: with `{strategy}`, nodes know each other by a secret \
-                 that all of them have (--set cluster.discovery_strategy)"
+                "cluster.discovery_strategy: `{strategy}` requires a shared secret so that nodes \
+                 can authenticate each other (--set cluster.discovery_strategy)"
             ),
-            "set node.cookie to the same on all nodes; `openssl rand -hex 32` makes one",
+            "set the same node.cookie on all nodes; generate one with `openssl rand -hex 32`",
         );
-        let with_cookie = [&sets[..], &[cookie]].concat();
-        assert!(set(&with_cookie).is_ok());
+        let with_cookie = [&overrides[..], &[cookie]].concat();
+        assert!(load_with(&with_cookie).is_ok());
     }
-    assert_refused(
+    assert_rejected(
         &["cluster.bootstrap_expect=3"],
-        "cluster.bootstrap_expect: with `manual`, a core finds no others to form a cluster with \
-         (--set cluster.bootstrap_expect)",
-        "set cluster.discovery_strategy, or leave this out: a first core forms a cluster of one",
+        "cluster.bootstrap_expect: the `manual` strategy cannot discover other cores to form a \
+         cluster with (--set cluster.bootstrap_expect)",
+        "set cluster.discovery_strategy, or remove this key to form a single-core cluster",
     );
 }
 
-/// What is wrong with one value of a strategy, whether that is in use or not.
+/// The keys of a discovery strategy are validated even when that strategy is not selected.
 #[test]
-fn values_of_strategies() {
-    for (given, problem) in [
-        ("dns.name=a b", "`a b` is no domain name"),
+fn invalid_strategy_values_are_rejected() {
+    for (setting, problem) in [
+        ("dns.name=a b", "`a b` is not a valid domain name"),
         (
             "dns.servers=8.8.8.8",
-            "the name server `8.8.8.8`: `8.8.8.8` is not an IP address and a port",
+            "name server `8.8.8.8`: `8.8.8.8` is not an IP address and a port",
         ),
         (
             "mcast.addr=10.0.0.1",
-            "`10.0.0.1` is no multicast group of IPv4",
+            "`10.0.0.1` is not an IPv4 multicast address",
         ),
         (
             "mcast.ports=0",
-            "the port `0`: `0` is no whole number from 1 to 65535",
+            "port `0`: `0` is not an integer from 1 to 65535",
         ),
-        ("mcast.iface=eth0", "`eth0` is no IPv4 address"),
+        ("mcast.iface=eth0", "`eth0` is not an IPv4 address"),
         (
             "etcd.server=etcd:2379",
-            "the server `etcd:2379`: the address of a server begins with http:// or https://",
+            "server `etcd:2379`: server URL must start with http:// or https://",
         ),
         (
             "etcd.node_ttl=2s",
-            "2s is shorter than 5s; a core that is busy would be taken for gone",
+            "2s is less than 5s; the registration of a busy core could expire",
         ),
         (
             "etcd.prefix=/",
-            "`/` is no prefix: it has letters, digits, `/`, `_`, `-` and `.`",
+            "`/` is not a valid prefix: use letters, digits, `/`, `_`, `-` and `.`",
         ),
         (
             "k8s.namespace=a/b",
-            "`a/b` is no name in Kubernetes: it has 1 to 63 small letters, digits and `-`",
+            "`a/b` is not a valid Kubernetes name: use 1 to 63 lower-case letters, digits and `-`",
         ),
         ("k8s.address_type=name", "unknown value `name`"),
     ] {
-        let (key, _) = given.split_once('=').unwrap();
-        let (what, _) = refused(&[&format!("cluster.{given}")]);
+        let (key, _) = setting.split_once('=').unwrap();
+        let (message, _) = single_problem(&[&format!("cluster.{setting}")]);
         assert_eq!(
-            what,
+            message,
             format!("cluster.{key}: {problem} (--set cluster.{key})")
         );
     }
 }
 
 #[test]
-fn what_a_strategy_cannot_do_without() {
-    let strategy = |name: &str, more: &str| {
+fn selected_strategy_requires_its_settings() {
+    let problem_with = |name: &str, extra_setting: &str| {
         let strategy = format!("cluster.discovery_strategy={name}");
         let cookie = "node.cookie=0123456789abcdef0123";
-        refused(&[&strategy, cookie, more, "transport.bind=127.0.0.1:1"]).0
+        single_problem(&[
+            &strategy,
+            cookie,
+            extra_setting,
+            "transport.bind=127.0.0.1:1",
+        ])
+        .0
     };
-    for (name, more, what) in [
+    for (name, extra_setting, message) in [
         (
             "dns",
             "cluster.dns.port=1",
-            "cluster.dns.name: `dns` needs a name to look up",
+            "cluster.dns.name: the `dns` strategy requires a name to resolve",
         ),
         (
             "mcast",
             "cluster.mcast.ports=",
-            "cluster.mcast.ports: there is no port to listen at",
+            "cluster.mcast.ports: at least one port is required",
         ),
         (
             "etcd",
             "cluster.etcd.server=",
-            "cluster.etcd.server: there is no server to ask",
+            "cluster.etcd.server: at least one server is required",
         ),
         (
             "etcd",
             "cluster.etcd.server=https://etcd",
-            "cluster.etcd.server: a server with https:// is believed by its authority, and none is set",
+            "cluster.etcd.server: an https:// server requires a CA certificate",
         ),
         (
             "etcd",
             "cluster.etcd.user=root",
-            "cluster.etcd.user: needs cluster.etcd.password as well",
+            "cluster.etcd.user: also requires cluster.etcd.password",
         ),
         (
             "etcd",
             "cluster.etcd.key=/k",
-            "cluster.etcd.key: needs cluster.etcd.cert as well",
+            "cluster.etcd.key: also requires cluster.etcd.cert",
         ),
     ] {
-        let found = strategy(name, more);
-        assert!(found.starts_with(what), "{found}");
+        let actual = problem_with(name, extra_setting);
+        assert!(actual.starts_with(message), "{actual}");
     }
 }
 
 #[test]
-fn a_node_has_a_role() {
-    for none in ["node.roles=[]", "node.roles="] {
-        assert_refused(
-            &[none],
-            "node.roles: a node without a role does nothing (--set node.roles)",
-            "set node.roles to [\"core\"], or leave it out for both roles",
+fn empty_roles_are_rejected() {
+    for no_roles in ["node.roles=[]", "node.roles="] {
+        assert_rejected(
+            &[no_roles],
+            "node.roles: at least one role is required (--set node.roles)",
+            "set node.roles to [\"core\"], or remove it to use both roles",
         );
     }
 }
 
 #[test]
-fn a_wildcard_is_not_advertised() {
+fn advertising_wildcard_address_is_rejected() {
     for wildcard in ["0.0.0.0:4370", "[::]:4370"] {
-        assert_refused(
+        assert_rejected(
             &[&format!("transport.advertise={wildcard}")],
             &format!(
-                "transport.advertise: nobody can connect to {wildcard} \
-                 (--set transport.advertise)"
+                "transport.advertise: peers cannot connect to {wildcard} (--set \
+                 transport.advertise)"
             ),
-            "set an address of this machine, like 10.0.0.1:4370",
+            "use an address of this machine, such as 10.0.0.1:4370",
         );
     }
-    assert_refused(
+    assert_rejected(
         &["node.name=a@::"],
-        "node.name: nobody can connect to ::, which transport.advertise takes from here \
+        "node.name: transport.advertise defaults to this host, but peers cannot connect to :: \
          (--set node.name)",
-        "set transport.advertise, or name the node by an address of its own",
+        "set transport.advertise, or use a reachable host in node.name",
     );
-    assert!(set(&["node.name=a@::", "transport.advertise=[::1]:1"]).is_ok());
+    assert!(load_with(&["node.name=a@::", "transport.advertise=[::1]:1"]).is_ok());
 }
 
 #[test]
-fn port_0_is_not_advertised() {
-    assert_refused(
+fn advertising_port_0_is_rejected() {
+    assert_rejected(
         &["transport.bind=127.0.0.1:0"],
-        "transport.bind: port 0 is any free port, and others would not know which \
-         (--set transport.bind)",
-        "set a port, or transport.advertise to where others reach it",
+        "transport.bind: port 0 selects a random port, which peers would not know (--set \
+         transport.bind)",
+        "use a fixed port, or set transport.advertise to the address that peers use",
     );
-    assert_refused(
+    assert_rejected(
         &["transport.advertise=10.0.0.1:0"],
-        "transport.advertise: nobody can connect to port 0 (--set transport.advertise)",
-        "set the port at which others reach this node",
+        "transport.advertise: peers cannot connect to port 0 (--set transport.advertise)",
+        "use the port on which peers reach this node",
     );
     let behind_a_proxy = ["transport.bind=127.0.0.1:0", "transport.advertise=h:1"];
-    assert!(set(&behind_a_proxy).is_ok());
+    assert!(load_with(&behind_a_proxy).is_ok());
 }
 
 #[test]
-fn a_peer_is_dialled_somewhere() {
+fn dial_override_rejects_wildcard_and_port_0() {
     for target in ["0.0.0.0:1", "127.0.0.1:0"] {
-        assert_refused(
+        assert_rejected(
             &[&format!("transport.dial.\"a@h\"={target}")],
             &format!(
-                "transport.dial.\"a@h\": nobody can connect to {target} \
-                 (--set transport.dial.\"a@h\")"
+                "transport.dial.\"a@h\": cannot connect to {target} (--set \
+                 transport.dial.\"a@h\")"
             ),
             "",
         );
@@ -236,33 +251,33 @@ fn a_peer_is_dialled_somewhere() {
 }
 
 #[test]
-fn transport_and_admin_share_a_port_number() {
-    assert!(set(&["admin.bind=127.0.0.1:4370"]).is_ok());
+fn udp_transport_and_tcp_admin_may_share_port_number() {
+    assert!(load_with(&["admin.bind=127.0.0.1:4370"]).is_ok());
 }
 
 #[test]
-fn the_admin_api_stays_on_loopback() {
-    assert_refused(
+fn admin_api_must_bind_loopback() {
+    assert_rejected(
         &["admin.bind=0.0.0.0:18083"],
-        "admin.bind: 0.0.0.0:18083 is not loopback, and the admin API has no users yet \
-         that could guard it (--set admin.bind)",
-        "set admin.bind to 127.0.0.1:18083, and use it from this machine",
+        "admin.bind: 0.0.0.0:18083 is not loopback, and the admin API has no authentication \
+         (--set admin.bind)",
+        "set admin.bind to 127.0.0.1:18083 and access it from this machine",
     );
     for loopback in ["127.0.0.2:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
-        assert!(set(&[&format!("admin.bind={loopback}")]).is_ok());
+        assert!(load_with(&[&format!("admin.bind={loopback}")]).is_ok());
     }
 }
 
 #[test]
-fn a_weak_cookie_stays_on_loopback() {
-    let hint = "make one with `openssl rand -hex 32`, or leave it out and join by token";
+fn weak_cookie_is_allowed_only_on_loopback() {
+    let hint = "generate one with `openssl rand -hex 32`, or remove it and use join tokens";
     for (cookie, weakness) in [
         ("", "the cookie is empty"),
-        ("changeme", "the cookie is a well-known one"),
+        ("changeme", "the cookie is a well-known value"),
         ("0123456789abcde", "the cookie has 15 bytes, fewer than 16"),
     ] {
         let cookie = format!("node.cookie={cookie}");
-        assert_refused(
+        assert_rejected(
             &[&cookie],
             &format!(
                 "node.cookie: {weakness}, and transport.bind 0.0.0.0:4370 is not loopback \
@@ -271,7 +286,7 @@ fn a_weak_cookie_stays_on_loopback() {
             hint,
         );
         let loopback = "transport.bind=127.0.0.1:4370";
-        assert_refused(
+        assert_rejected(
             &[&cookie, loopback, "transport.advertise=example.org:1"],
             &format!(
                 "node.cookie: {weakness}, and transport.advertise example.org:1 is not \
@@ -279,42 +294,42 @@ fn a_weak_cookie_stays_on_loopback() {
             ),
             hint,
         );
-        assert!(set(&[&cookie, loopback]).is_ok());
+        assert!(load_with(&[&cookie, loopback]).is_ok());
     }
-    assert!(set(&["node.cookie=0123456789abcdef"]).is_ok());
+    assert!(load_with(&["node.cookie=0123456789abcdef"]).is_ok());
 }
 
 #[test]
-fn what_show_prints_for_a_cookie_is_none() {
-    assert_refused(
+fn redacted_placeholder_is_rejected_as_cookie() {
+    assert_rejected(
         &["node.cookie=<redacted>"],
-        "node.cookie: `<redacted>` stands where `config show` leaves the cookie out \
+        "node.cookie: `<redacted>` is the placeholder that `config show` prints for the cookie \
          (--set node.cookie)",
-        "put the cookie itself there, or file:///path",
+        "replace it with the actual cookie or file:///path",
     );
 }
 
 #[test]
-fn certificates_come_together() {
-    let hint = "set ca, cert and key, or none of them for the cluster's own";
-    assert_refused(
+fn transport_ca_cert_and_key_must_be_set_together() {
+    let hint = "set all of ca, cert and key, or none of them to use the cluster's built-in CA";
+    assert_rejected(
         &["transport.cert=/c"],
-        "transport.cert: needs transport.ca and transport.key as well (--set transport.cert)",
+        "transport.cert: also requires transport.ca and transport.key (--set transport.cert)",
         hint,
     );
-    assert_refused(
+    assert_rejected(
         &["transport.key=/k", "transport.ca=/c"],
-        "transport.ca: needs transport.cert as well (--set transport.ca)",
+        "transport.ca: also requires transport.cert (--set transport.ca)",
         hint,
     );
 }
 
 #[test]
-fn certificates_are_readable_files() {
+fn transport_certificates_must_be_readable_files() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     fs::write(path("cert"), "").unwrap();
-    let error = set(&[
+    let error = load_with(&[
         &format!("transport.ca={}", path("none")),
         &format!("transport.cert={}", path("cert")),
         &format!("transport.key={}", path("")),
@@ -331,21 +346,21 @@ fn certificates_are_readable_files() {
 }
 
 #[test]
-fn a_name_stays_with_its_data() {
-    let config = set(&["node.name=b@10.0.0.1"]).unwrap().config;
-    let stored = |name: &str| config.check_stored_name(&NodeName::new(name).unwrap());
-    assert_eq!(stored("b@10.0.0.1"), Ok(()));
+fn node_name_must_match_data_directory() {
+    let config = load_with(&["node.name=b@10.0.0.1"]).unwrap().config;
+    let check_stored = |name: &str| config.check_stored_name(&NodeName::new(name).unwrap());
+    assert_eq!(check_stored("b@10.0.0.1"), Ok(()));
     assert_eq!(
-        stored("a@10.0.0.1").unwrap_err().to_string(),
-        "node.name: the data in quorate-data are those of `a@10.0.0.1`, not of \
-         `b@10.0.0.1`; a node's name is fixed once it has data\n\
+        check_stored("a@10.0.0.1").unwrap_err().to_string(),
+        "node.name: data directory quorate-data belongs to `a@10.0.0.1`, not `b@10.0.0.1`; a \
+         node cannot be renamed once it has data\n\
          hint: set node.name back to \"a@10.0.0.1\", or use another node.data_dir"
     );
 }
 
 #[test]
-fn all_that_is_wrong_is_told_at_once() {
-    let error = set(&[
+fn all_problems_are_reported_together() {
+    let error = load_with(&[
         "node.nmae=x",
         "node.roles=replicant",
         "admin.bind=0.0.0.0:1",

@@ -1,4 +1,5 @@
-//! What must hold between values that are about clients.
+//! Validation of client-facing settings (`[listeners]`, `[mqtt]` and `[auth]`) after each value has
+//! been parsed: rules that span several keys or need the file system.
 
 use std::path::Path;
 
@@ -11,46 +12,47 @@ use crate::origin::Origins;
 use crate::pki::check_readable;
 use crate::problem::Problem;
 
+/// Returns every problem found; any of them prevents the node from starting.
 pub(crate) fn check_clients(config: &Config, origins: &Origins) -> Vec<Problem> {
     let mut problems = Vec::new();
     for listener in &config.listeners.enabled {
         problems.extend(check_role(config, listener, origins));
-        problems.extend(check_files(listener, origins));
+        problems.extend(check_tls_files(listener, origins));
     }
-    problems.extend(check_expiry(config, origins));
+    problems.extend(check_session_expiry(config, origins));
     problems.extend(check_scram_users(config, origins));
-    problems.extend(check_anybody(config, origins));
+    problems.extend(check_clients_can_authenticate(config, origins));
     problems
 }
 
-/// What does not stop a node, and is hardly meant.
-pub(crate) fn warn_of_clients(config: &Config, origins: &Origins) -> Vec<Problem> {
+/// Returns warnings about settings that are valid but probably unintended.
+pub(crate) fn client_warnings(config: &Config, origins: &Origins) -> Vec<Problem> {
     let mut warnings = Vec::new();
-    warnings.extend(warn_of_queue(config, origins));
-    warnings.extend(warn_of_unfinished(config, origins));
+    warnings.extend(small_queue_warning(config, origins));
+    warnings.extend(small_partial_packet_limit_warning(config, origins));
     let listeners = &config.listeners.enabled;
     warnings.extend(
         listeners
             .iter()
-            .filter_map(|listener| warn_of_message_size(config, listener, origins)),
+            .filter_map(|listener| small_websocket_message_warning(config, listener, origins)),
     );
-    warnings.extend(warn_of_plain_listener(listeners, origins));
+    warnings.extend(implicit_plaintext_listener_warning(listeners, origins));
     warnings
 }
 
 fn check_role(config: &Config, listener: &ListenerConfig, origins: &Origins) -> Option<Problem> {
     let section = listener.id.section();
     (config.node.roles == Roles::Core).then(|| {
-        Problem::new("a node with the role core alone serves no clients")
-            .about(&section)
-            .from(origins.of(&section))
+        Problem::new("a core-only node cannot serve clients")
+            .for_key(&section)
+            .with_origin(origins.get(&section))
             .with_hint(format!(
                 "add replicant to node.roles, or set {section}.enabled to false"
             ))
     })
 }
 
-fn check_files(listener: &ListenerConfig, origins: &Origins) -> Vec<Problem> {
+fn check_tls_files(listener: &ListenerConfig, origins: &Origins) -> Vec<Problem> {
     let Some(tls) = listener.tls() else {
         return Vec::new();
     };
@@ -68,10 +70,10 @@ fn check_files(listener: &ListenerConfig, origins: &Origins) -> Vec<Problem> {
 
 fn check_file(key: &str, path: &Path, origins: &Origins) -> Option<Problem> {
     let problem = check_readable(path).err()?;
-    Some(problem.about(key).from(origins.of(key)))
+    Some(problem.for_key(key).with_origin(origins.get(key)))
 }
 
-fn check_expiry(config: &Config, origins: &Origins) -> Option<Problem> {
+fn check_session_expiry(config: &Config, origins: &Origins) -> Option<Problem> {
     let (v3, max) = (
         config.mqtt.session_expiry_v3,
         config.mqtt.session_expiry_max,
@@ -80,9 +82,9 @@ fn check_expiry(config: &Config, origins: &Origins) -> Option<Problem> {
         Problem::new(format!(
             "{v3} is more than mqtt.session_expiry_max, which is {max}"
         ))
-        .about("mqtt.session_expiry_v3")
-        .from(origins.of("mqtt.session_expiry_v3"))
-        .with_hint("raise mqtt.session_expiry_max, or leave mqtt.session_expiry_v3 out")
+        .for_key("mqtt.session_expiry_v3")
+        .with_origin(origins.get("mqtt.session_expiry_v3"))
+        .with_hint("raise mqtt.session_expiry_max, or remove mqtt.session_expiry_v3")
     })
 }
 
@@ -91,87 +93,94 @@ fn check_scram_users(config: &Config, origins: &Origins) -> Option<Problem> {
     check_file("auth.scram_users", path, origins)
 }
 
-fn check_anybody(config: &Config, origins: &Origins) -> Option<Problem> {
+fn check_clients_can_authenticate(config: &Config, origins: &Origins) -> Option<Problem> {
     let listeners = &config.listeners.enabled;
-    let has_users = config.auth.scram_users.is_some()
-        || listeners.iter().any(ListenerConfig::takes_certificates);
-    let shuts_all_out = !config.auth.allow_anonymous && !has_users && !listeners.is_empty();
-    shuts_all_out.then(|| {
-        Problem::new("no client could connect: there are no users")
-            .about("auth.allow_anonymous")
-            .from(origins.of("auth.allow_anonymous"))
-            .with_hint("set auth.scram_users, or `verify = \"required\"` of a listener with TLS")
+    let has_auth_method = config.auth.scram_users.is_some()
+        || listeners
+            .iter()
+            .any(ListenerConfig::accepts_client_certificates);
+    let rejects_all_clients =
+        !config.auth.allow_anonymous && !has_auth_method && !listeners.is_empty();
+    rejects_all_clients.then(|| {
+        Problem::new("no client could connect: no authentication method is configured")
+            .for_key("auth.allow_anonymous")
+            .with_origin(origins.get("auth.allow_anonymous"))
+            .with_hint("set auth.scram_users, or `verify = \"required\"` on a TLS listener")
     })
 }
 
-fn warn_of_queue(config: &Config, origins: &Origins) -> Option<Problem> {
-    let queue = config.mqtt.max_queue_bytes;
-    let what_happens = "a large message fits no queue";
-    warn_of_less_than_a_packet("mqtt.max_queue_bytes", queue, what_happens, config, origins)
+fn small_queue_warning(config: &Config, origins: &Origins) -> Option<Problem> {
+    let limit = config.mqtt.max_queue_bytes;
+    let consequence = "a single large message can fill a session's queue";
+    below_packet_size_warning("mqtt.max_queue_bytes", limit, consequence, config, origins)
 }
 
-fn warn_of_unfinished(config: &Config, origins: &Origins) -> Option<Problem> {
-    let unfinished = config.mqtt.max_partial_packet_bytes;
-    let what_happens = "a client is sent away for a large packet that comes slowly";
-    warn_of_less_than_a_packet(
+fn small_partial_packet_limit_warning(config: &Config, origins: &Origins) -> Option<Problem> {
+    let limit = config.mqtt.max_partial_packet_bytes;
+    let consequence = "a client that sends a large packet slowly will be disconnected";
+    below_packet_size_warning(
         "mqtt.max_partial_packet_bytes",
-        unfinished,
-        what_happens,
+        limit,
+        consequence,
         config,
         origins,
     )
 }
 
-fn warn_of_less_than_a_packet(
+fn below_packet_size_warning(
     key: &str,
     value: ByteSize,
-    what_happens: &str,
+    consequence: &str,
     config: &Config,
     origins: &Origins,
 ) -> Option<Problem> {
-    let packet = config.mqtt.max_packet_size;
-    (value < packet).then(|| {
+    let packet_size = config.mqtt.max_packet_size;
+    (value < packet_size).then(|| {
         Problem::new(format!(
-            "{value} is less than mqtt.max_packet_size, which is {packet}: {what_happens}"
+            "{value} is less than mqtt.max_packet_size, which is {packet_size}: {consequence}"
         ))
-        .about(key)
-        .from(origins.of(key))
-        .with_hint(format!("set it to {packet} or more"))
+        .for_key(key)
+        .with_origin(origins.get(key))
+        .with_hint(format!("set it to {packet_size} or more"))
     })
 }
 
-fn warn_of_message_size(
+fn small_websocket_message_warning(
     config: &Config,
     listener: &ListenerConfig,
     origins: &Origins,
 ) -> Option<Problem> {
-    let (message, packet) = (
+    let (message_size, packet_size) = (
         listener.websocket()?.max_message_size,
         config.mqtt.max_packet_size,
     );
     let key = format!("{}.max_message_size", listener.id.section());
-    (message < packet).then(|| {
+    (message_size < packet_size).then(|| {
         Problem::new(format!(
-            "{message} is less than mqtt.max_packet_size, which is {packet}, and most clients \
+            "{message_size} is less than mqtt.max_packet_size, which is {packet_size}, and most clients \
              send a packet as one message"
         ))
-        .about(&key)
-        .from(origins.of(&key))
-        .with_hint(format!("leave {key} out"))
+        .for_key(&key)
+        .with_origin(origins.get(&key))
+        .with_hint(format!("remove {key}"))
     })
 }
 
-/// Who configures TLS may think that this is all there is.
-fn warn_of_plain_listener(listeners: &[ListenerConfig], origins: &Origins) -> Option<Problem> {
+/// An operator who adds a TLS listener may not realise that the built-in plaintext listener is
+/// still open. Setting any key of that listener silences the warning.
+fn implicit_plaintext_listener_warning(
+    listeners: &[ListenerConfig],
+    origins: &Origins,
+) -> Option<Problem> {
     let has_tls = listeners.iter().any(|listener| listener.tls().is_some());
-    let by_itself = listeners
+    let implicit = listeners
         .iter()
-        .find(|listener| !origins.has(&listener.id.section()))?;
-    let section = by_itself.id.section();
+        .find(|listener| !origins.contains(&listener.id.section()))?;
+    let section = implicit.id.section();
     has_tls.then(|| {
         Problem::new(format!(
-            "{section} takes connections without TLS at {}, as nothing says otherwise",
-            by_itself.bind
+            "{section} is enabled by default and accepts connections without TLS on {}",
+            implicit.bind
         ))
         .with_hint(format!(
             "set {section}.enabled to false, or to true to keep it"

@@ -1,4 +1,5 @@
-//! The configuration of a node, read and checked.
+//! The typed, validated configuration of a node. Each struct corresponds to one TOML section;
+//! `examples/single.toml` documents every key and its default.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,7 +28,7 @@ pub struct Config {
     pub cluster: ClusterConfig,
     pub transport: TransportConfig,
     pub broker: BrokerConfig,
-    /// None on a node that is a core alone.
+    /// Has no enabled listeners on a core-only node.
     pub listeners: ListenersConfig,
     pub mqtt: MqttConfig,
     pub subscribe: SubscribeConfig,
@@ -42,9 +43,9 @@ pub struct NodeConfig {
     pub name: NodeName,
     pub roles: Roles,
     pub data_dir: PathBuf,
-    /// Already read from its file, if it names one.
+    /// Shared secret that admits nodes to the cluster. A `file://` reference is already resolved.
     pub cookie: Option<Secret>,
-    /// By which a replicant is let in; the same.
+    /// Join token that admits a replicant. A `file://` reference is already resolved.
     pub token: Option<Secret>,
 }
 
@@ -52,78 +53,80 @@ pub struct NodeConfig {
 pub struct ClusterConfig {
     pub name: ClusterName,
     pub discovery: Discovery,
-    /// With how many cores a cluster is formed.
+    /// Number of cores that must discover each other before they form a new cluster.
     pub bootstrap_expect: Option<u16>,
-    /// How long a replicant may be down until it is forgotten.
+    /// How long a replicant may be down before it is removed from the cluster; `None` means never.
     pub autoclean: Option<HumanDuration>,
-    /// The same for a core.
+    /// How long a core may be down before it is removed from the cluster; `None` means never.
     pub autoclean_cores: Option<HumanDuration>,
     pub isolation: Isolation,
-    /// How long a node that was cut off from the others keeps its clients.
+    /// How long a fenced node that is cut off from the other nodes keeps its clients connected.
     pub isolation_grace: HumanDuration,
     pub timing: TimingProfile,
 }
 
-/// What a node does with its clients while the cluster may have given them to others.
+/// How a node treats its clients while its lease may have expired, when other nodes may already
+/// have taken them over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// It acknowledges nothing and lets nobody in.
+    /// Stop acknowledging messages and accepting new clients.
     Fence,
-    /// It goes on, and what it acknowledges may get lost.
+    /// Keep serving; acknowledged messages may be lost.
     Serve,
 }
 
+/// Node-to-node communication over QUIC.
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
-    /// UDP.
+    /// UDP address to listen on.
     pub bind: SocketAddr,
-    /// What others connect to; its port is never 0.
+    /// Address that other nodes connect to. The port is never 0.
     pub advertise: HostPort,
-    /// Certificates of one's own instead of the cluster's.
+    /// Operator-supplied certificates, used instead of those issued by the cluster's CA.
     pub pki: Option<Pki>,
-    /// Peers to be reached elsewhere than where they advertise.
+    /// Per-peer overrides of the address that the peer advertises.
     pub dial: BTreeMap<NodeName, HostPort>,
 }
 
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
-    /// That serve clients; `None` for as many as the machine has.
+    /// Number of threads that serve clients; `None` means one per CPU.
     pub threads: Option<NonZeroU16>,
 }
 
 #[derive(Clone, Debug)]
 pub struct SubscribeConfig {
-    /// How long SUBACK may be held back until all nodes know the
-    /// subscription.
+    /// Maximum time a SUBACK is delayed while the subscription propagates to all nodes.
     pub visibility_wait: HumanDuration,
 }
 
-/// What the cluster keeps for clients that are away.
+/// Limits of the message log, in which cores store messages for persistent sessions.
 #[derive(Clone, Debug)]
 pub struct SessionsConfig {
-    /// What messages may take on a core's disk, about. The oldest go first.
+    /// Approximate maximum size of the log on each core's disk. The oldest messages are dropped
+    /// first.
     pub max_log_bytes: ByteSize,
-    /// Messages that are older go, too.
+    /// Messages older than this are dropped; `None` means no limit.
     pub max_message_age: Option<HumanDuration>,
-    /// Of what waits for one client that is away, the oldest go as well. By count, and by size.
+    /// Maximum number of messages stored for one offline client. The oldest are dropped first.
     pub max_backlog_messages: Option<u32>,
+    /// Maximum total size of the messages stored for one offline client.
     pub max_backlog_bytes: Option<ByteSize>,
-    /// With less room on the disk of a core, publishers of further ones are refused.
+    /// While a core has less free disk space, publishes that need the log are rejected.
     pub min_free_disk: ByteSize,
 }
 
 #[derive(Clone, Debug)]
 pub struct AuthConfig {
-    /// Whether clients may connect that show neither a name nor a certificate.
+    /// Whether clients may connect without a user name or certificate.
     pub allow_anonymous: bool,
-    /// The file with the users of SCRAM-SHA-256. It can be read; what is in
-    /// it, the broker checks.
+    /// File of SCRAM-SHA-256 credentials. Checked here only for readability; the broker parses it.
     pub scram_users: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug)]
 pub struct AdminConfig {
-    /// TCP.
+    /// TCP address of the admin API.
     pub bind: SocketAddr,
 }
 
@@ -140,8 +143,8 @@ pub enum LogFormat {
 }
 
 impl Config {
-    /// A node's name cannot change once the node has data: `stored` is the
-    /// name that was found in them.
+    /// Fails if `stored`, the node name recorded in the data directory, differs from the configured
+    /// name. A node cannot be renamed once it has data.
     pub fn check_stored_name(&self, stored: &NodeName) -> Result<(), ConfigError> {
         let configured = &self.node.name;
         if configured == stored {
@@ -149,10 +152,10 @@ impl Config {
         }
         let data_dir = self.node.data_dir.display();
         let problem = Problem::new(format!(
-            "the data in {data_dir} are those of `{stored}`, not of `{configured}`; \
-             a node's name is fixed once it has data"
+            "data directory {data_dir} belongs to `{stored}`, not `{configured}`; a node cannot \
+             be renamed once it has data"
         ))
-        .about("node.name")
+        .for_key("node.name")
         .with_hint(format!(
             "set node.name back to \"{stored}\", or use another node.data_dir"
         ));

@@ -1,4 +1,7 @@
-//! The shared secret of a cluster: where its text is, and what is no secret.
+//! Resolves secrets (the cluster cookie, join tokens and passwords), which are given inline or as
+//! `file:///path`, and detects weak cookies and secret files with loose permissions.
+//!
+//! The cookie is the shared secret that admits nodes to a cluster.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -8,16 +11,16 @@ use std::path::Path;
 use crate::problem::Problem;
 use crate::secret::{REDACTED, Secret};
 
-/// Below this an attacker may just try.
-const MIN_BYTES: usize = 16;
-/// A file beyond this is no cookie.
+/// Shorter cookies are considered guessable.
+const MIN_COOKIE_BYTES: usize = 16;
+/// Larger files are rejected: they cannot plausibly hold a single secret.
 const MAX_FILE_BYTES: u64 = 4096;
 
-/// What a cookie starts with that stands elsewhere.
-const REFERENCE: &str = "file:";
+/// Marks a value as the path of a file that holds the secret.
+const FILE_PREFIX: &str = "file:";
 
-/// Defaults of brokers and of tutorials.
-const WELL_KNOWN: [&str; 14] = [
+/// Default and placeholder cookies from other brokers and from tutorials.
+const WELL_KNOWN_COOKIES: [&str; 14] = [
     "quorate",
     "secret",
     "secretcookie",
@@ -34,37 +37,39 @@ const WELL_KNOWN: [&str; 14] = [
     "vmqsecretcookie",
 ];
 
-pub(crate) fn is_reference(text: &str) -> bool {
-    text.starts_with(REFERENCE)
+pub(crate) fn is_file_reference(text: &str) -> bool {
+    text.starts_with(FILE_PREFIX)
 }
 
-/// The secret that `text` is or names, with what is to be warned of. `what` it is, is for
-/// people.
-pub(crate) fn read_secret(what: &str, text: &str) -> Result<(Secret, Option<Problem>), Problem> {
+/// Resolves `text`, an inline secret or a `file:///path` reference, and returns a warning too if
+/// other users can read the file. `label` names the secret in error messages.
+pub(crate) fn read_secret(label: &str, text: &str) -> Result<(Secret, Option<Problem>), Problem> {
     if text == REDACTED {
         return Err(Problem::new(format!(
-            "`{REDACTED}` stands where `config show` leaves the {what} out"
+            "`{REDACTED}` is the placeholder that `config show` prints for the {label}"
         ))
-        .with_hint(format!("put the {what} itself there, or file:///path")));
+        .with_hint(format!(
+            "replace it with the actual {label} or file:///path"
+        )));
     }
-    let Some(rest) = text.strip_prefix(REFERENCE) else {
+    let Some(rest) = text.strip_prefix(FILE_PREFIX) else {
         return Ok((Secret::new(text), None));
     };
     let path = rest
         .strip_prefix("//")
         .filter(|path| path.starts_with('/'))
         .ok_or_else(|| {
-            Problem::new(format!("a {what}'s file is named by its absolute path"))
+            Problem::new(format!("the path of the {label} file must be absolute"))
                 .with_hint("write file:///path, with three slashes")
         })?;
     let path = Path::new(path);
     let content = read_file(path).map_err(|error| {
         let path = path.display();
-        Problem::new(format!("cannot read the {what}'s file {path}: {error}"))
+        Problem::new(format!("cannot read the {label} file {path}: {error}"))
     })?;
     let line = content.strip_suffix('\n').unwrap_or(&content);
     let line = line.strip_suffix('\r').unwrap_or(line);
-    Ok((Secret::new(line), open_to_others(path)))
+    Ok((Secret::new(line), permission_warning(path)))
 }
 
 fn read_file(path: &Path) -> io::Result<String> {
@@ -72,45 +77,48 @@ fn read_file(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?.take(MAX_FILE_BYTES + 1);
     file.read_to_string(&mut content)?;
     if content.len() as u64 > MAX_FILE_BYTES {
-        let what = format!("it has more than {MAX_FILE_BYTES} bytes");
-        return Err(io::Error::other(what));
+        let message = format!("file is larger than {MAX_FILE_BYTES} bytes");
+        return Err(io::Error::other(message));
     }
     Ok(content)
 }
 
-/// A warning, and no error: Docker and Kubernetes may mount secrets readable to all, in a container
-/// with nobody else in it.
-pub(crate) fn open_to_others(path: &Path) -> Option<Problem> {
+/// Warns if other users can read the secret file at `path`.
+///
+/// This is not an error because Docker and Kubernetes may mount secrets world-readable in a
+/// container that has no other users.
+pub(crate) fn permission_warning(path: &Path) -> Option<Problem> {
     let metadata = path.metadata().ok()?;
     let mode = metadata.mode() & 0o7777;
     let path = path.display();
-    is_open(metadata.uid(), mode).then(|| {
+    is_readable_by_others(metadata.uid(), mode).then(|| {
         Problem::new(format!(
-            "{path} holds a secret, and others may read it (mode {mode:04o})"
+            "{path} contains a secret but is readable by other users (mode {mode:04o})"
         ))
         .with_hint(format!("chmod 600 {path}"))
     })
 }
 
-/// What belongs to root is given to a service by way of its group, as packages do and Kubernetes.
-const fn is_open(owner: u32, mode: u32) -> bool {
-    let others = if owner == 0 { 0o004 } else { 0o044 };
-    mode & others != 0
+/// Group access is accepted for files owned by root: that is how packages and Kubernetes give a
+/// service access to a secret.
+const fn is_readable_by_others(owner: u32, mode: u32) -> bool {
+    let read_bits = if owner == 0 { 0o004 } else { 0o044 };
+    mode & read_bits != 0
 }
 
-/// Why this is no secret, if it is none.
-pub(crate) fn weakness(cookie: &Secret) -> Option<String> {
+/// Describes why the cookie is easy to guess, or returns `None` if it is strong enough.
+pub(crate) fn cookie_weakness(cookie: &Secret) -> Option<String> {
     let text = cookie.reveal().trim();
     if text.is_empty() {
         Some("the cookie is empty".to_owned())
-    } else if WELL_KNOWN
+    } else if WELL_KNOWN_COOKIES
         .iter()
         .any(|known| known.eq_ignore_ascii_case(text))
     {
-        Some("the cookie is a well-known one".to_owned())
-    } else if text.len() < MIN_BYTES {
+        Some("the cookie is a well-known value".to_owned())
+    } else if text.len() < MIN_COOKIE_BYTES {
         Some(format!(
-            "the cookie has {} bytes, fewer than {MIN_BYTES}",
+            "the cookie has {} bytes, fewer than {MIN_COOKIE_BYTES}",
             text.len()
         ))
     } else {
@@ -135,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_end_is_not_part_of_it() {
+    fn one_trailing_newline_is_stripped() {
         for (content, expected) in [
             ("a b", "a b"),
             ("a\n", "a"),
@@ -151,20 +159,20 @@ mod tests {
     }
 
     #[test]
-    fn a_file_open_to_others_is_warned_of() {
+    fn world_readable_file_causes_warning() {
         let (_dir, text) = cookie_file(b"x", 0o644);
         let (_, warning) = read_secret("cookie", &text).unwrap();
         let path = text.trim_start_matches("file://");
         let warning = warning.unwrap();
         assert_eq!(
-            warning.what(),
-            format!("{path} holds a secret, and others may read it (mode 0644)")
+            warning.message(),
+            format!("{path} contains a secret but is readable by other users (mode 0644)")
         );
         assert_eq!(warning.hint(), Some(format!("chmod 600 {path}").as_str()));
     }
 
     #[test]
-    fn the_group_may_read_what_belongs_to_root() {
+    fn group_access_is_accepted_only_for_root_owned_files() {
         for (owner, mode, expected) in [
             (0, 0o600, false),
             (0, 0o440, false),
@@ -173,34 +181,37 @@ mod tests {
             (1000, 0o640, true),
             (1000, 0o604, true),
         ] {
-            assert_eq!(is_open(owner, mode), expected, "{owner} {mode:o}");
+            assert_eq!(
+                is_readable_by_others(owner, mode),
+                expected,
+                "{owner} {mode:o}"
+            );
         }
     }
 
     #[test]
-    fn files_that_are_no_cookie() {
+    fn invalid_cookie_files_are_rejected() {
         let problem = |text: &str| read_secret("cookie", text).unwrap_err().to_string();
         assert_eq!(
             problem("file:///no/such/cookie"),
-            "cannot read the cookie's file /no/such/cookie: \
-             No such file or directory (os error 2)"
+            "cannot read the cookie file /no/such/cookie: No such file or directory (os error 2)"
         );
         for text in ["file:cookie", "file://cookie", "file:/cookie"] {
-            let expected = "a cookie's file is named by its absolute path";
+            let expected = "the path of the cookie file must be absolute";
             assert_eq!(problem(text), expected);
         }
         let (_dir, text) = cookie_file(&[b'x'; 4097], 0o600);
-        assert!(problem(&text).ends_with("it has more than 4096 bytes"));
+        assert!(problem(&text).ends_with("file is larger than 4096 bytes"));
         let (_dir, text) = cookie_file(&[0xff], 0o600);
         assert!(problem(&text).contains("UTF-8"));
     }
 
     #[test]
-    fn weak_cookies() {
-        let weakness = |text: &str| weakness(&Secret::new(text));
+    fn detects_weak_cookies() {
+        let weakness = |text: &str| cookie_weakness(&Secret::new(text));
         assert_eq!(weakness(" \n").unwrap(), "the cookie is empty");
         for text in ["emqxsecretcookie", "Quorate", " password "] {
-            assert_eq!(weakness(text).unwrap(), "the cookie is a well-known one");
+            assert_eq!(weakness(text).unwrap(), "the cookie is a well-known value");
         }
         assert_eq!(
             weakness("123456789012345").unwrap(),

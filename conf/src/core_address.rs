@@ -1,4 +1,4 @@
-//! `NAME@HOST[:PORT]`: a core, and where it is.
+//! The node name and transport port of a core (a Raft member), written as `NAME@HOST[:PORT]`.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -17,18 +17,18 @@ pub struct CoreAddress {
 pub enum CoreAddressError {
     #[error(transparent)]
     Name(#[from] NodeNameError),
-    #[error("the port `{0}` is no number from 1 to 65535")]
+    #[error("port `{0}` is not a number from 1 to 65535")]
     Port(String),
-    #[error("an IPv6 address with a port is written in brackets, like core1@[::1]:4370")]
+    #[error("an IPv6 address with a port needs brackets, such as core1@[::1]:4370")]
     Brackets,
 }
 
 impl CoreAddress {
-    /// Of the transport, where none is written.
+    /// Transport port used when the address has none.
     pub const DEFAULT_PORT: u16 = 4370;
 
-    /// Host and port, as a resolver takes them.
-    pub fn dial(&self) -> String {
+    /// Returns `host:port` in the form that a resolver accepts.
+    pub fn dial_address(&self) -> String {
         let (host, port) = (self.name.host(), self.port.unwrap_or(Self::DEFAULT_PORT));
         if host.contains(':') {
             format!("[{host}]:{port}")
@@ -42,31 +42,33 @@ impl FromStr for CoreAddress {
     type Err = CoreAddressError;
 
     fn from_str(text: &str) -> Result<Self, CoreAddressError> {
-        let (name, place) = text.split_once('@').ok_or(NodeNameError::NoHost)?;
-        let (host, port) = split_port(place)?;
+        let (name, host_port) = text.split_once('@').ok_or(NodeNameError::NoHost)?;
+        let (host, port) = split_port(host_port)?;
         let port = port.map(parse_port).transpose()?;
         let name = NodeName::new(format!("{name}@{host}"))?;
         Ok(Self { name, port })
     }
 }
 
-fn split_port(place: &str) -> Result<(&str, Option<&str>), CoreAddressError> {
-    // Colons of an IPv6 address without a port.
-    if IpAddr::from_str(place).is_ok() {
-        return Ok((place, None));
+fn split_port(host_port: &str) -> Result<(&str, Option<&str>), CoreAddressError> {
+    // A bare IPv6 address contains colons but has no port.
+    if IpAddr::from_str(host_port).is_ok() {
+        return Ok((host_port, None));
     }
-    if let Some(inside) = place.strip_prefix('[') {
-        let (host, rest) = inside.split_once(']').ok_or(CoreAddressError::Brackets)?;
+    if let Some(bracketed) = host_port.strip_prefix('[') {
+        let (host, rest) = bracketed
+            .split_once(']')
+            .ok_or(CoreAddressError::Brackets)?;
         return match rest.strip_prefix(':') {
             Some(port) => Ok((host, Some(port))),
             None if rest.is_empty() => Ok((host, None)),
             None => Err(CoreAddressError::Brackets),
         };
     }
-    match place.split_once(':') {
+    match host_port.split_once(':') {
         Some((_, port)) if port.contains(':') => Err(CoreAddressError::Brackets),
         Some((host, port)) => Ok((host, Some(port))),
-        None => Ok((place, None)),
+        None => Ok((host_port, None)),
     }
 }
 
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses() {
+    fn parses_and_displays_addresses() {
         for text in [
             "core1@10.0.0.1",
             "core1@10.0.0.1:4370",
@@ -109,18 +111,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none() {
-        let port = |port: &str| CoreAddressError::Port(port.to_owned());
+    fn rejects_invalid_addresses() {
+        let port_error = |text: &str| CoreAddressError::Port(text.to_owned());
         for (text, error) in [
             ("", NodeNameError::NoHost.into()),
             ("10.0.0.1:4370", NodeNameError::NoHost.into()),
             ("@host", NodeNameError::BadName.into()),
             ("core1@", NodeNameError::BadHost.into()),
             ("core1@:4370", NodeNameError::BadHost.into()),
-            ("core1@host:", port("")),
-            ("core1@host:0", port("0")),
-            ("core1@host:65536", port("65536")),
-            ("core1@host:udp", port("udp")),
+            ("core1@host:", port_error("")),
+            ("core1@host:0", port_error("0")),
+            ("core1@host:65536", port_error("65536")),
+            ("core1@host:udp", port_error("udp")),
             ("core1@[::1]4370", CoreAddressError::Brackets),
             ("core1@[::1", CoreAddressError::Brackets),
             ("core1@1:2:3", CoreAddressError::Brackets),

@@ -1,4 +1,5 @@
-//! How a node finds cores.
+//! Settings for discovery: how a node finds the addresses of the cluster's cores (its Raft
+//! members).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -8,12 +9,12 @@ use crate::human_duration::HumanDuration;
 use crate::secret::Secret;
 use crate::server_url::ServerUrl;
 
-/// What the strategy needs that was chosen; of the others nothing is kept.
+/// The selected discovery strategy with its settings.
 #[derive(Clone, Debug)]
 pub enum Discovery {
-    /// Not at all: cores are joined by hand.
+    /// No discovery: an operator joins each core with `quorate node join`.
     Manual,
-    /// They are where the configuration says.
+    /// A fixed list of cores.
     Static {
         seeds: Vec<CoreAddress>,
     },
@@ -23,6 +24,7 @@ pub enum Discovery {
     K8s(K8sConfig),
 }
 
+/// The value of `cluster.discovery_strategy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiscoveryStrategy {
     Manual,
@@ -35,12 +37,12 @@ pub enum DiscoveryStrategy {
 
 #[derive(Clone, Debug)]
 pub struct DnsConfig {
-    /// Checked to be there.
+    /// Name to resolve; never empty when this strategy is selected.
     pub name: String,
     pub record_type: DnsRecord,
-    /// Of the cores, for records that have none.
+    /// Transport port of the cores, used with A and AAAA records.
     pub port: u16,
-    /// Instead of those of the machine.
+    /// Name servers to query. If empty, the system's are used.
     pub servers: Vec<SocketAddr>,
 }
 
@@ -54,16 +56,21 @@ pub enum DnsRecord {
 #[derive(Clone, Debug)]
 pub struct McastConfig {
     pub group: Ipv4Addr,
+    /// A core listens on the first free port; queries are sent to all of them.
     pub ports: Vec<u16>,
+    /// Address of the local interface; with 0.0.0.0 the system chooses.
     pub interface: Ipv4Addr,
     pub ttl: u8,
-    pub loops: bool,
+    /// Whether multicast packets also reach nodes on the same machine.
+    pub loopback: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct EtcdConfig {
     pub servers: Vec<ServerUrl>,
+    /// Prefix of all etcd keys, without a trailing `/`.
     pub prefix: String,
+    /// TTL of the etcd lease under which a core registers its address.
     pub node_ttl: HumanDuration,
     pub user: Option<String>,
     pub password: Option<Secret>,
@@ -78,15 +85,20 @@ pub struct K8sConfig {
     pub service_name: String,
     pub namespace: String,
     pub address_type: PodAddress,
+    /// Domain suffix of pod DNS names; unused with [`PodAddress::Ip`].
     pub suffix: String,
     pub ca: PathBuf,
+    /// File that holds the service account token.
     pub token: PathBuf,
 }
 
+/// How a Kubernetes pod is addressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PodAddress {
     Ip,
+    /// `10-0-0-1.NAMESPACE.SUFFIX`.
     Dns,
+    /// `HOSTNAME.SERVICE.NAMESPACE.SUFFIX`, for pods of a StatefulSet.
     Hostname,
 }
 

@@ -1,20 +1,23 @@
-//! Files to start from.
+//! The annotated example files printed by `quorate config example`.
+//!
+//! The tests keep the files in step with the schema. They treat any line that contains ` = ` as a
+//! key, whether or not it is commented out.
 
-/// What a node is to be.
+/// The kind of node that an example configures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ExampleKind {
     Core,
     Replicant,
-    /// Both in one process: a whole broker.
+    /// Core and replicant in one process: a standalone broker.
     Single,
 }
 
-/// A commented file with every key that such a node needs.
-pub const fn example(kind: Kind) -> &'static str {
+/// Returns a commented TOML file with every key that applies to this kind of node.
+pub const fn example(kind: ExampleKind) -> &'static str {
     match kind {
-        Kind::Core => include_str!("../examples/core.toml"),
-        Kind::Replicant => include_str!("../examples/replicant.toml"),
-        Kind::Single => include_str!("../examples/single.toml"),
+        ExampleKind::Core => include_str!("../examples/core.toml"),
+        ExampleKind::Replicant => include_str!("../examples/replicant.toml"),
+        ExampleKind::Single => include_str!("../examples/single.toml"),
     }
 }
 
@@ -25,10 +28,10 @@ mod tests {
     use quorate_model::cluster::member::Roles;
 
     use super::*;
-    use crate::schema::{self, Place, ValueType};
-    use crate::{ConfigError, ListenerKind, Loaded, Sources, load};
+    use crate::schema::{self, PathKind, ValueType};
+    use crate::{ConfigError, ListenerKind, LoadedConfig, Sources, load};
 
-    fn loaded(text: &str) -> Result<Loaded, ConfigError> {
+    fn load_text(text: &str) -> Result<LoadedConfig, ConfigError> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("q.toml");
         fs::write(&path, text).unwrap();
@@ -39,68 +42,76 @@ mod tests {
     }
 
     #[test]
-    fn examples_load_as_they_are() {
+    fn examples_load_without_warnings() {
         for (kind, roles) in [
-            (Kind::Core, Roles::Core),
-            (Kind::Replicant, Roles::Replicant),
-            (Kind::Single, Roles::Both),
+            (ExampleKind::Core, Roles::Core),
+            (ExampleKind::Replicant, Roles::Replicant),
+            (ExampleKind::Single, Roles::Both),
         ] {
-            let loaded = loaded(example(kind)).unwrap();
+            let loaded = load_text(example(kind)).unwrap();
             assert_eq!(loaded.config.node.roles, roles);
             assert_eq!(loaded.warnings, []);
         }
     }
 
-    /// Sections of the part that serves clients.
-    const OF_CLIENTS: [&str; 5] = ["broker", "listeners", "mqtt", "subscribe", "auth"];
+    /// Sections that apply only to nodes that serve clients.
+    const CLIENT_SECTIONS: [&str; 5] = ["broker", "listeners", "mqtt", "subscribe", "auth"];
 
-    /// A replicant keeps nothing.
-    const OF_CORES: &str = "sessions";
+    /// The section that applies only to cores, which store the message log.
+    const CORE_SECTION: &str = "sessions";
 
-    struct Shown {
+    struct ExampleKey {
         path: String,
-        is_comment: bool,
+        is_commented_out: bool,
         value: String,
     }
 
-    /// The keys of a file, also those that are commented out.
-    fn shown(text: &str) -> Vec<Shown> {
+    /// Lists the keys in an example file, including those that are commented out.
+    fn example_keys(text: &str) -> Vec<ExampleKey> {
         let mut section = String::new();
-        let mut shown = Vec::new();
+        let mut keys = Vec::new();
         for line in text.lines() {
-            let written = line.strip_prefix("# ").unwrap_or(line);
-            let header = written
+            let uncommented = line.strip_prefix("# ").unwrap_or(line);
+            let header = uncommented
                 .strip_prefix('[')
                 .and_then(|rest| rest.strip_suffix(']'));
             if let Some(header) = header {
                 section = header.to_owned();
-            } else if let Some((name, value)) = written.split_once(" = ") {
-                shown.push(Shown {
+            } else if let Some((name, value)) = uncommented.split_once(" = ") {
+                keys.push(ExampleKey {
                     path: format!("{section}.{name}"),
-                    is_comment: line.starts_with('#'),
+                    is_commented_out: line.starts_with('#'),
                     value: value.to_owned(),
                 });
             }
         }
-        shown
+        keys
     }
 
     #[test]
-    fn what_an_example_shows_exists_and_is_the_default() {
-        for kind in [Kind::Core, Kind::Replicant, Kind::Single] {
-            for Shown {
+    fn example_keys_exist_and_show_defaults() {
+        for kind in [
+            ExampleKind::Core,
+            ExampleKind::Replicant,
+            ExampleKind::Single,
+        ] {
+            for ExampleKey {
                 path,
-                is_comment,
+                is_commented_out,
                 value,
-            } in shown(example(kind))
+            } in example_keys(example(kind))
             {
                 let parts: Vec<&str> = path.split('.').collect();
-                let Place::Key(key) = schema::place(&parts) else {
+                let PathKind::Key(key) = schema::lookup(&parts) else {
                     panic!("{kind:?}: {path}");
                 };
-                // What is commented out is what holds without the line.
+                // A commented-out key must show its default, if it has one. Lists are skipped
+                // because the schema writes their defaults in comma-separated form.
                 let default = key.default.filter(|_| {
-                    !matches!(key.shape, ValueType::List | ValueType::Numbers) && is_comment
+                    !matches!(
+                        key.value_type,
+                        ValueType::StringList | ValueType::NumberList
+                    ) && is_commented_out
                 });
                 if let Some(default) = default {
                     assert_eq!(value.trim_matches('"'), default, "{kind:?}: {path}");
@@ -111,50 +122,56 @@ mod tests {
 
     #[test]
     fn examples_show_every_key() {
-        for kind in [Kind::Core, Kind::Replicant, Kind::Single] {
-            let mut paths: Vec<String> = shown(example(kind))
+        for kind in [
+            ExampleKind::Core,
+            ExampleKind::Replicant,
+            ExampleKind::Single,
+        ] {
+            let mut paths: Vec<String> = example_keys(example(kind))
                 .into_iter()
-                .map(|one| one.path)
+                .map(|key| key.path)
                 .collect();
             paths.sort_unstable();
-            let twice = paths.windows(2).find(|pair| pair[0] == pair[1]);
-            assert_eq!(twice, None, "{kind:?}");
-            for (path, key) in schema::paths("default") {
-                let of_clients = OF_CLIENTS.iter().any(|one| path.starts_with(one));
-                let found = paths.iter().any(|shown| {
-                    // What kinds of listener have in common stands once.
-                    *shown == path
+            let duplicate = paths.windows(2).find(|pair| pair[0] == pair[1]);
+            assert_eq!(duplicate, None, "{kind:?}");
+            for (path, key) in schema::all_keys("default") {
+                let is_client_key = CLIENT_SECTIONS
+                    .iter()
+                    .any(|section| path.starts_with(section));
+                let is_present = paths.iter().any(|example_path| {
+                    // Keys shared by several listener kinds appear only once.
+                    *example_path == path
                         || path.starts_with("listeners.")
-                            && shown.starts_with("listeners.")
-                            && shown.ends_with(&format!(".{}", key.name))
+                            && example_path.starts_with("listeners.")
+                            && example_path.ends_with(&format!(".{}", key.name))
                 });
                 let expected = match kind {
-                    Kind::Core => !of_clients,
-                    Kind::Replicant => !path.starts_with(OF_CORES),
-                    Kind::Single => true,
+                    ExampleKind::Core => !is_client_key,
+                    ExampleKind::Replicant => !path.starts_with(CORE_SECTION),
+                    ExampleKind::Single => true,
                 };
-                assert_eq!(found, expected, "{kind:?}: {path}");
+                assert_eq!(is_present, expected, "{kind:?}: {path}");
             }
         }
     }
 
-    /// Whoever takes a `#` away gets what the comment promised.
+    /// Uncommenting every key must give a valid configuration.
     #[test]
-    fn what_is_commented_out_can_be_used() {
-        let lines = example(Kind::Single).lines().map(|line| {
-            let written = line.strip_prefix("# ").unwrap_or(line);
-            let is_header = written.starts_with('[') && written.ends_with(']');
-            if is_header || written.contains(" = ") {
-                written
+    fn uncommented_example_is_valid() {
+        let lines = example(ExampleKind::Single).lines().map(|line| {
+            let uncommented = line.strip_prefix("# ").unwrap_or(line);
+            let is_header = uncommented.starts_with('[') && uncommented.ends_with(']');
+            if is_header || uncommented.contains(" = ") {
+                uncommented
             } else {
                 line
             }
         });
         let text = lines.collect::<Vec<_>>().join("\n");
-        let error = loaded(&text).unwrap_err();
+        let error = load_text(&text).unwrap_err();
         for problem in error.problems() {
-            // The files of the examples are on nobody's disk.
-            assert!(problem.what().contains("cannot read "), "{problem}");
+            // The files that the example refers to do not exist here.
+            assert!(problem.message().contains("cannot read "), "{problem}");
         }
     }
 
@@ -162,7 +179,7 @@ mod tests {
     fn every_kind_of_listener_has_an_example() {
         for kind in ListenerKind::ALL {
             let header = format!("[listeners.{}.default]", kind.as_str());
-            assert!(example(Kind::Single).contains(&header), "{header}");
+            assert!(example(ExampleKind::Single).contains(&header), "{header}");
         }
     }
 }

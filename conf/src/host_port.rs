@@ -1,4 +1,4 @@
-//! `host:port`: where something can be reached from elsewhere.
+//! An unresolved `host:port` address, such as the one a node advertises to its peers.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,8 +7,8 @@ use std::str::FromStr;
 use quorate_model::cluster::node_name::NodeName;
 use thiserror::Error;
 
-/// An IP address or a domain name, and a port. Unlike a `SocketAddr` it is
-/// resolved by whoever connects.
+/// An IP address or domain name with a port. Unlike a `SocketAddr`, it is resolved only when
+/// connecting.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
     host: String,
@@ -17,23 +17,23 @@ pub struct HostPort {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum HostPortError {
-    #[error("an address is host:port, like 10.0.0.1:4370 or [::1]:4370; the port is missing")]
+    #[error("missing port: expected host:port, such as 10.0.0.1:4370 or [::1]:4370")]
     NoPort,
-    #[error("a port is a number up to 65535")]
+    #[error("port must be a number from 0 to 65535")]
     BadPort,
-    #[error("the host of an address is an IP address, in brackets if it is IPv6, or a domain name")]
+    #[error("host must be a domain name, an IPv4 address or a bracketed IPv6 address")]
     BadHost,
 }
 
 impl HostPort {
-    pub(crate) fn of_node(name: &NodeName, port: u16) -> Self {
+    pub(crate) fn for_node(name: &NodeName, port: u16) -> Self {
         Self {
             host: name.host().to_owned(),
             port,
         }
     }
 
-    /// Without brackets.
+    /// The host, without the brackets of an IPv6 address.
     pub fn host(&self) -> &str {
         &self.host
     }
@@ -42,7 +42,7 @@ impl HostPort {
         self.port
     }
 
-    /// `None` for a domain name.
+    /// The host as an IP address, or `None` if it is a domain name.
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
@@ -54,7 +54,7 @@ impl HostPort {
         }
     }
 
-    /// Whether the host means "all addresses", which nobody can connect to.
+    /// Whether the host is an unspecified address (`0.0.0.0` or `::`), which cannot be dialled.
     pub(crate) fn is_wildcard(&self) -> bool {
         self.ip()
             .is_some_and(|ip| ip.to_canonical().is_unspecified())
@@ -67,7 +67,8 @@ impl FromStr for HostPort {
     fn from_str(text: &str) -> Result<Self, HostPortError> {
         let (host, port) = match text.strip_prefix('[') {
             Some(rest) => {
-                // Around any host: a template does not always know which kind of address it is filled with.
+                // Brackets are accepted around any host, so that a deployment template can write
+                // `[HOST]:PORT` without knowing the address family.
                 let (host, port) = rest.split_once(']').ok_or(HostPortError::BadHost)?;
                 (host, port.strip_prefix(':').ok_or(HostPortError::NoPort)?)
             }
@@ -87,7 +88,7 @@ impl FromStr for HostPort {
     }
 }
 
-/// The rule for hosts is that of node names; it is written there.
+/// Hosts follow the same rules as the host part of a node name.
 fn host_is_valid(host: &str) -> bool {
     NodeName::new(format!("any@{host}")).is_ok()
 }
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_is_shown() {
+    fn parses_and_displays_addresses() {
         for (text, host, port) in [
             ("10.0.0.1:4370", "10.0.0.1", 4370),
             ("[2001:db8::7]:1", "2001:db8::7", 1),
@@ -119,12 +120,12 @@ mod tests {
             assert_eq!((address.host(), address.port()), (host, port));
             assert_eq!(address.to_string(), text);
         }
-        let filled: HostPort = "[10.0.0.1]:4370".parse().unwrap();
-        assert_eq!(filled.to_string(), "10.0.0.1:4370");
+        let bracketed_v4: HostPort = "[10.0.0.1]:4370".parse().unwrap();
+        assert_eq!(bracketed_v4.to_string(), "10.0.0.1:4370");
     }
 
     #[test]
-    fn what_is_no_address() {
+    fn rejects_invalid_addresses() {
         for (text, error) in [
             ("10.0.0.1", HostPortError::NoPort),
             ("[::1]", HostPortError::NoPort),
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_and_wildcard_in_every_spelling() {
+    fn detects_loopback_and_wildcard_hosts() {
         for text in [
             "127.0.0.1:1",
             "127.9.9.9:1",

@@ -1,4 +1,4 @@
-//! `250ms`, `30s`, `1h30m`: spans of time as people write them.
+//! Human-readable durations such as `250ms`, `30s` or `1h30m`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 
-/// A span of time above zero, in whole milliseconds, of at most
-/// [`MAX_DAYS`] days: it can be added to any clock without overflow.
+/// A non-zero duration in whole milliseconds. It is at most [`MAX_DAYS`] days, so it can be added
+/// to any clock without overflow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HumanDuration(Duration);
 
@@ -18,17 +18,17 @@ const MAX_DAYS: u64 = 36_500;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum HumanDurationError {
     #[error(
-        "a duration is whole numbers with units of d, h, m, s or ms, largest first, \
-         like `250ms`, `30s` or `1h30m`"
+        "expected integers with units of d, h, m, s or ms, largest first, such as `250ms`, `30s` \
+         or `1h30m`"
     )]
     Malformed,
-    #[error("a duration is longer than zero")]
+    #[error("duration must be greater than zero")]
     Zero,
-    #[error("a duration is at most {MAX_DAYS}d")]
+    #[error("duration must be at most {MAX_DAYS}d")]
     TooLong,
 }
 
-/// Milliseconds a unit, largest first.
+/// Length in milliseconds and suffix of each unit, largest first.
 const UNITS: [(u64, &str); 5] = [
     (86_400_000, "d"),
     (3_600_000, "h"),
@@ -56,23 +56,24 @@ impl FromStr for HumanDuration {
 
     fn from_str(text: &str) -> Result<Self, HumanDurationError> {
         let mut rest = text;
+        // Units that may still follow: each appears at most once, in descending order.
         let mut units = &UNITS[..];
         let mut total_ms = 0_u64;
         while !rest.is_empty() || units.len() == UNITS.len() {
-            let (number, after) = split(rest, |byte| byte.is_ascii_digit());
-            let (unit, after) = split(after, |byte| byte.is_ascii_alphabetic());
-            let at = units.iter().position(|(_, known)| *known == unit);
-            let (false, Some(at)) = (number.is_empty(), at) else {
+            let (number, remainder) = split_while(rest, |byte| byte.is_ascii_digit());
+            let (unit, remainder) = split_while(remainder, |byte| byte.is_ascii_alphabetic());
+            let unit_index = units.iter().position(|(_, suffix)| *suffix == unit);
+            let (false, Some(unit_index)) = (number.is_empty(), unit_index) else {
                 return Err(HumanDurationError::Malformed);
             };
-            // All digits, so only the range can be wrong.
+            // `number` contains only digits, so parsing can fail only by overflow.
             let number: u64 = number.parse().map_err(|_| HumanDurationError::TooLong)?;
             total_ms = number
-                .checked_mul(units[at].0)
+                .checked_mul(units[unit_index].0)
                 .and_then(|part| part.checked_add(total_ms))
                 .ok_or(HumanDurationError::TooLong)?;
-            units = &units[at + 1..];
-            rest = after;
+            units = &units[unit_index + 1..];
+            rest = remainder;
         }
         match total_ms {
             0 => Err(HumanDurationError::Zero),
@@ -82,22 +83,21 @@ impl FromStr for HumanDuration {
     }
 }
 
-fn split(text: &str, belongs: impl Fn(u8) -> bool) -> (&str, &str) {
-    text.split_at(text.bytes().take_while(|byte| belongs(*byte)).count())
+fn split_while(text: &str, predicate: impl Fn(u8) -> bool) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(|byte| predicate(*byte)).count())
 }
 
 impl fmt::Display for HumanDuration {
-    /// The shortest exact form: `90m` rather than `1h30m`, and `1d1h` rather
-    /// than `1500m`.
+    /// Writes the shortest exact form: `90m` rather than `1h30m`, and `25h` rather than `1500m`.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = u64::try_from(self.0.as_millis()).unwrap_or(MAX_MS);
-        let forms = (0..UNITS.len()).map(|first| spelled(ms, &UNITS[first..]));
+        let forms = (0..UNITS.len()).map(|first| format_with_units(ms, &UNITS[first..]));
         let shortest = forms.min_by_key(String::len).unwrap_or_default();
         formatter.write_str(&shortest)
     }
 }
 
-fn spelled(mut ms: u64, units: &[(u64, &str)]) -> String {
+fn format_with_units(mut ms: u64, units: &[(u64, &str)]) -> String {
     let mut text = String::new();
     for (factor, unit) in units {
         let number = ms / factor;
@@ -129,8 +129,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spellings() {
-        for (text, ms, shown) in [
+    fn parses_and_displays_units() {
+        for (text, ms, displayed) in [
             ("250ms", 250, "250ms"),
             ("1000ms", 1_000, "1s"),
             ("30s", 30_000, "30s"),
@@ -144,12 +144,12 @@ mod tests {
         ] {
             let duration: HumanDuration = text.parse().unwrap();
             assert_eq!(duration.get(), Duration::from_millis(ms), "{text}");
-            assert_eq!(duration.to_string(), shown);
+            assert_eq!(duration.to_string(), displayed);
         }
     }
 
     #[test]
-    fn what_is_no_duration() {
+    fn rejects_invalid_durations() {
         for text in [
             "", "5", "m", "5x", "1.5h", "-1s", "5 m", " 5m", "5m ", "5M", "30m1h", "1m1m", "1h30",
             "é",
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn from_toml() {
+    fn round_trips_through_toml() {
         let table: Table = toml::from_str("ttl = \"1h30m\"").unwrap();
         assert_eq!(Duration::from(table.ttl), Duration::from_secs(5400));
         assert_eq!(toml::to_string(&table).unwrap(), "ttl = \"90m\"\n");
@@ -189,20 +189,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_reads_as_the_same(
+        fn display_round_trips(
             count in 1..=MAX_MS,
             unit in 0..UNITS.len(),
         ) {
             let ms = (count % (MAX_MS / UNITS[unit].0)).max(1) * UNITS[unit].0;
             let duration = HumanDuration(Duration::from_millis(ms));
-            let shown = duration.to_string();
-            prop_assert_eq!(shown.parse::<HumanDuration>(), Ok(duration));
+            let displayed = duration.to_string();
+            prop_assert_eq!(displayed.parse::<HumanDuration>(), Ok(duration));
             let in_ms = format!("{ms}ms");
-            prop_assert!(shown.len() <= in_ms.len());
+            prop_assert!(displayed.len() <= in_ms.len());
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in "([0-9]{1,20}(d|h|m|s|ms|.)){0,4}") {
+        fn parsing_never_panics_or_yields_zero(text in "([0-9]{1,20}(d|h|m|s|ms|.)){0,4}") {
             if let Ok(duration) = text.parse::<HumanDuration>() {
                 prop_assert!(!duration.get().is_zero());
             }

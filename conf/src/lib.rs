@@ -1,17 +1,23 @@
-//! Where text becomes configuration, once: layers are merged with figment,
-//! every value keeps its origin, and what comes out is checked and typed.
+//! Loads and validates the configuration of a Quorate node.
+//!
+//! Start with [`load()`], which turns [`Sources`] into a typed [`Config`]. Layers are merged with
+//! figment, and every value keeps its origin (file and line, environment variable or flag).
 //!
 //! ```text
-//! defaults, file, environment, flags    layers: text -> settings, unknown keys
-//!     | figment, later wins
+//! defaults, file, environment, flags    layers: parse text, reject keys not in `schema`
+//!     | merged: later layers win
 //!     v
-//! Merged                                one value a key, and its origin
-//!     | reader: each value into its type
+//! MergedLayers                          one value per key, with its origin
+//!     | reader: parse each value into its type
 //!     v
-//! Config                                checks: what must hold between values
+//! Config                                checks, client_checks: rules across keys
 //! ```
 //!
-//! All problems of all steps are gathered before anything is refused.
+//! Problems from all steps are collected and reported together in one [`ConfigError`].
+//!
+//! `show` renders the effective configuration as TOML, `example` holds the annotated example files
+//! and `unknown` suggests corrections for misspelt keys. Most other modules define one section or
+//! value type.
 
 mod byte_size;
 mod checks;
@@ -26,7 +32,7 @@ mod core_address;
 mod discovery_config;
 mod example;
 #[cfg(test)]
-mod given;
+mod fixture;
 mod host_port;
 mod human_duration;
 mod layers;
@@ -46,7 +52,6 @@ mod merged;
 mod mqtt_config;
 #[cfg(test)]
 mod mqtt_tests;
-mod nearest;
 mod origin;
 mod pki;
 mod problem;
@@ -60,6 +65,7 @@ mod show;
 #[cfg(test)]
 mod show_tests;
 mod sources;
+mod suggest;
 mod unknown;
 
 pub use byte_size::{ByteSize, ByteSizeError};
@@ -72,16 +78,16 @@ pub use discovery_config::{
     Discovery, DiscoveryStrategy, DnsConfig, DnsRecord, EtcdConfig, K8sConfig, McastConfig,
     PodAddress,
 };
-pub use example::{Kind, example};
+pub use example::{ExampleKind, example};
 pub use host_port::{HostPort, HostPortError};
 pub use human_duration::{HumanDuration, HumanDurationError};
-pub use listener::{Listener, Protocol, collisions};
+pub use listener::{Listener, Protocol, find_collisions};
 pub use listener_config::{ListenerConfig, ListenerTransport, WebSocketConfig};
 pub use listener_id::{ListenerId, ListenerKind, ListenerName, ListenerNameError};
 pub use listener_tls::{ClientCertificates, ListenerTls, TlsVersion};
 pub use listeners_config::ListenersConfig;
 pub use load::load;
-pub use loaded::Loaded;
+pub use loaded::LoadedConfig;
 pub use log_filter::{LogFilter, LogFilterError};
 pub use mqtt_config::MqttConfig;
 pub use origin::{Origin, Origins};

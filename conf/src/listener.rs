@@ -1,12 +1,14 @@
-//! The sockets that a node binds, and which of them cannot stand together.
+//! Detects port conflicts between the sockets that a node binds: transport, admin API and MQTT
+//! listeners.
 
 use std::net::{IpAddr, SocketAddr};
 
 use crate::problem::Problem;
 
+/// A socket that the node will bind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
-    /// The key that it was configured with.
+    /// The configuration key that set the address, such as `admin.bind`.
     pub key: String,
     pub protocol: Protocol,
     pub address: SocketAddr,
@@ -24,46 +26,47 @@ impl Listener {
         self.protocol == other.protocol
             && self.address.port() != 0
             && self.address.port() == other.address.port()
-            && overlap(self.address.ip(), other.address.ip())
+            && addresses_overlap(self.address.ip(), other.address.ip())
     }
 }
 
-/// `[::]` takes IPv4 too unless the system says otherwise, so it overlaps with
-/// everything; `0.0.0.0` only with IPv4 and `[::]`.
-fn overlap(one: IpAddr, other: IpAddr) -> bool {
-    let (one, other) = (one.to_canonical(), other.to_canonical());
-    let takes =
-        |this: IpAddr, that: IpAddr| this.is_unspecified() && (this.is_ipv6() || that.is_ipv4());
-    one == other || takes(one, other) || takes(other, one)
+/// Whether two bind addresses overlap. `[::]` is dual-stack by default, so it overlaps with
+/// everything; `0.0.0.0` overlaps only with IPv4 addresses and `[::]`.
+fn addresses_overlap(first: IpAddr, second: IpAddr) -> bool {
+    let (first, second) = (first.to_canonical(), second.to_canonical());
+    let covers = |wildcard: IpAddr, address: IpAddr| {
+        wildcard.is_unspecified() && (wildcard.is_ipv6() || address.is_ipv4())
+    };
+    first == second || covers(first, second) || covers(second, first)
 }
 
-/// One problem for each pair that wants the same port of the same address.
-pub fn collisions(listeners: &[Listener]) -> Vec<Problem> {
+/// Returns one problem for each pair of listeners that cannot both be bound.
+pub fn find_collisions(listeners: &[Listener]) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (at, one) in listeners.iter().enumerate() {
-        for other in &listeners[at + 1..] {
-            if one.collides_with(other) {
-                problems.push(problem(one, other));
+    for (index, first) in listeners.iter().enumerate() {
+        for second in &listeners[index + 1..] {
+            if first.collides_with(second) {
+                problems.push(collision_problem(first, second));
             }
         }
     }
     problems
 }
 
-fn problem(one: &Listener, other: &Listener) -> Problem {
-    let protocol = match one.protocol {
+fn collision_problem(first: &Listener, second: &Listener) -> Problem {
+    let protocol = match first.protocol {
         Protocol::Tcp => "TCP",
         Protocol::Udp => "UDP",
     };
     Problem::new(format!(
-        "{} and {} both want {protocol} port {} ({} and {})",
-        one.key,
-        other.key,
-        one.address.port(),
-        one.address,
-        other.address
+        "{} and {} both use {protocol} port {} ({} and {})",
+        first.key,
+        second.key,
+        first.address.port(),
+        first.address,
+        second.address
     ))
-    .with_hint("give one of them another port or another address")
+    .with_hint("change the port or address of one of them")
 }
 
 #[cfg(test)]
@@ -78,21 +81,24 @@ mod tests {
         }
     }
 
-    fn collide(one: &str, other: &str) -> bool {
-        let pair = |protocol| {
+    fn collide(first: &str, second: &str) -> bool {
+        let collides_over = |protocol| {
             let listeners = [
-                listener("one", Protocol::Tcp, one),
-                listener("other", protocol, other),
+                listener("one", Protocol::Tcp, first),
+                listener("other", protocol, second),
             ];
-            !collisions(&listeners).is_empty()
+            !find_collisions(&listeners).is_empty()
         };
-        assert!(!pair(Protocol::Udp), "protocols have ports of their own");
-        pair(Protocol::Tcp)
+        assert!(
+            !collides_over(Protocol::Udp),
+            "TCP and UDP ports must never collide"
+        );
+        collides_over(Protocol::Tcp)
     }
 
     #[test]
-    fn which_addresses_collide() {
-        for (one, other, expected) in [
+    fn overlapping_addresses_collide() {
+        for (first, second, expected) in [
             ("127.0.0.1:1", "127.0.0.1:1", true),
             ("127.0.0.1:1", "127.0.0.1:2", false),
             ("127.0.0.1:1", "127.0.0.2:1", false),
@@ -105,28 +111,28 @@ mod tests {
             ("[::ffff:127.0.0.1]:1", "127.0.0.1:1", true),
             ("0.0.0.0:0", "0.0.0.0:0", false),
         ] {
-            assert_eq!(collide(one, other), expected, "{one} {other}");
-            assert_eq!(collide(other, one), expected, "{other} {one}");
+            assert_eq!(collide(first, second), expected, "{first} {second}");
+            assert_eq!(collide(second, first), expected, "{second} {first}");
         }
     }
 
     #[test]
-    fn every_pair_is_named() {
+    fn every_colliding_pair_is_reported() {
         let listeners = [
             listener("admin.bind", Protocol::Tcp, "127.0.0.1:1883"),
             listener("listeners.tcp.default.bind", Protocol::Tcp, "0.0.0.0:1883"),
             listener("listeners.ws.default.bind", Protocol::Tcp, "[::]:1883"),
         ];
-        let problems = collisions(&listeners);
+        let problems = find_collisions(&listeners);
         assert_eq!(problems.len(), 3);
         assert_eq!(
-            problems[0].what(),
-            "admin.bind and listeners.tcp.default.bind both want TCP port 1883 \
-             (127.0.0.1:1883 and 0.0.0.0:1883)"
+            problems[0].message(),
+            "admin.bind and listeners.tcp.default.bind both use TCP port 1883 (127.0.0.1:1883 \
+             and 0.0.0.0:1883)"
         );
         assert_eq!(
             problems[0].hint(),
-            Some("give one of them another port or another address")
+            Some("change the port or address of one of them")
         );
     }
 }

@@ -1,4 +1,5 @@
-//! Where clients connect, and what one of them may do there.
+//! Settings of one MQTT listener: its address, connection limits and transport (TCP, TLS, WebSocket
+//! or QUIC).
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -8,71 +9,76 @@ use crate::human_duration::HumanDuration;
 use crate::listener_id::ListenerId;
 use crate::listener_tls::{ClientCertificates, ListenerTls};
 
-/// `[listeners.KIND.NAME]`, enabled.
+/// An enabled `[listeners.KIND.NAME]` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerConfig {
     pub id: ListenerId,
-    /// Port 0 is any free port.
+    /// With port 0, the system picks a free port.
     pub bind: SocketAddr,
     pub max_connections: NonZeroU32,
-    /// New connections in a second; `None` is no limit, here as below.
+    /// New connections per second; `None` means unlimited.
     pub max_connect_rate: Option<NonZeroU32>,
-    /// From the accepted connection to a complete CONNECT: the proxy's header
-    /// and the handshakes of TLS and WebSocket are part of it.
+    /// Time allowed from accepting a connection to receiving a complete CONNECT, including the
+    /// PROXY header and the TLS and WebSocket handshakes.
     pub first_packet_timeout: HumanDuration,
-    /// Bytes in a second from one connection; what is above waits unread.
+    /// Bytes per second per connection, above which reads pause; `None` means unlimited.
     pub max_bytes_rate: Option<ByteSize>,
-    /// PUBLISH in a second from one connection; what is above waits unread.
+    /// PUBLISH packets per second per connection, above which reads pause; `None` means unlimited.
     pub max_messages_rate: Option<NonZeroU32>,
-    pub carrier: ListenerTransport,
+    pub transport: ListenerTransport,
 }
 
-/// What stands between the socket and MQTT, outermost first.
+/// The protocol layers between the socket and MQTT, outermost first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListenerTransport {
-    /// tcp, tls, ws and wss.
+    /// The TCP-based listener kinds: `tcp`, `tls`, `ws` and `wss`.
     Stream {
-        /// Each connection begins with the header of the PROXY protocol,
-        /// version 1 or 2, that names the client.
+        /// Whether each connection starts with a PROXY protocol header (version 1 or 2) that
+        /// identifies the client.
         proxy_protocol: bool,
         tls: Option<ListenerTls>,
         websocket: Option<WebSocketConfig>,
     },
-    /// ALPN `mqtt`.
+    /// QUIC with ALPN `mqtt`.
     Quic { tls: ListenerTls },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebSocketConfig {
-    /// Of the request; begins with `/`.
+    /// Path of the HTTP upgrade request; starts with `/`.
     pub path: String,
-    /// Of one WebSocket message, whole.
+    /// Maximum size of a complete WebSocket message.
     pub max_message_size: ByteSize,
 }
 
 impl ListenerConfig {
     pub fn tls(&self) -> Option<&ListenerTls> {
-        match &self.carrier {
+        match &self.transport {
             ListenerTransport::Stream { tls, .. } => tls.as_ref(),
             ListenerTransport::Quic { tls } => Some(tls),
         }
     }
 
-    /// Whether a client may show a certificate, here or to a proxy.
-    pub fn takes_certificates(&self) -> bool {
-        let tls = self.tls().map(|tls| &tls.client_certificates);
+    /// Whether clients can present a certificate, either to this listener or to a proxy in front of
+    /// it.
+    pub fn accepts_client_certificates(&self) -> bool {
+        let client_certificates = self.tls().map(|config| &config.client_certificates);
         let has_proxy = matches!(
-            self.carrier,
+            self.transport,
             ListenerTransport::Stream {
                 proxy_protocol: true,
                 ..
             }
         );
-        has_proxy || !matches!(tls, None | Some(ClientCertificates::NotAsked))
+        has_proxy
+            || !matches!(
+                client_certificates,
+                None | Some(ClientCertificates::NotRequested)
+            )
     }
 
     pub fn websocket(&self) -> Option<&WebSocketConfig> {
-        match &self.carrier {
+        match &self.transport {
             ListenerTransport::Stream { websocket, .. } => websocket.as_ref(),
             ListenerTransport::Quic { .. } => None,
         }

@@ -1,4 +1,4 @@
-//! Which listener: `tcp.default`.
+//! Identifies an MQTT listener by kind and name, as in `tcp.default`.
 
 use std::fmt;
 
@@ -6,14 +6,14 @@ use thiserror::Error;
 
 use crate::listener::Protocol;
 
-/// A kind can have several listeners, each with a name of its own.
+/// A listener's kind and name. Names are unique within a kind.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ListenerId {
     pub kind: ListenerKind,
     pub name: ListenerName,
 }
 
-/// What MQTT is carried by.
+/// The transport over which a listener speaks MQTT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ListenerKind {
     Tcp,
@@ -23,21 +23,21 @@ pub enum ListenerKind {
     Quic,
 }
 
-/// What users call a listener; it stands in keys, in environment variables and
-/// in the labels of metrics, so it is a word that all of them can carry.
+/// The user-chosen name of a listener. It appears in configuration keys, environment variables and
+/// metric labels, so it is limited to characters that are valid in all three.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ListenerName(String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
-    "a listener's name is up to {} lower-case letters, digits and single `_`, \
-     with a letter in front",
+    "a listener name must be at most {} lower-case letters, digits or single inner `_`, starting \
+     with a letter",
     ListenerName::MAX_BYTES
 )]
 pub struct ListenerNameError;
 
 impl ListenerId {
-    /// The section of the configuration that it comes from.
+    /// The listener's configuration section, such as `listeners.tcp.default`.
     pub fn section(&self) -> String {
         format!("listeners.{self}")
     }
@@ -70,7 +70,7 @@ impl ListenerKind {
         matches!(self, Self::Ws | Self::Wss)
     }
 
-    /// What the system is asked for.
+    /// The protocol of the socket that this kind of listener binds.
     pub const fn protocol(self) -> Protocol {
         match self {
             Self::Tcp | Self::Tls | Self::Ws | Self::Wss => Protocol::Tcp,
@@ -83,11 +83,12 @@ impl ListenerName {
     pub const MAX_BYTES: usize = 32;
 
     pub fn new(text: &str) -> Result<Self, ListenerNameError> {
-        let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+        let is_allowed =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
         let is_valid = text.len() <= Self::MAX_BYTES
             && text.starts_with(|first: char| first.is_ascii_lowercase())
-            && text.bytes().all(is_word)
-            // Two of them separate the parts of an environment variable.
+            && text.bytes().all(is_allowed)
+            // `__` separates the path segments in an environment variable.
             && !text.contains("__")
             && !text.ends_with('_');
         is_valid
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
+    fn validates_names() {
         for text in ["default", "a", "behind_proxy", "v6", &"a".repeat(32)] {
             assert_eq!(ListenerName::new(text).unwrap().as_str(), text);
         }

@@ -1,22 +1,22 @@
-//! Who a listener shows itself to be, and whom it asks the same.
+//! TLS settings of an MQTT listener: the server certificate and client certificate verification.
 
 use std::path::{Path, PathBuf};
 
-/// PEM files that can be read; what is in them, the broker checks.
+/// The paths name PEM files. Loading checks only that they are readable; the broker parses them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerTls {
-    /// The listener's certificate, and those between it and its authority.
+    /// The server certificate, followed by any intermediate certificates.
     pub cert: PathBuf,
     pub key: PathBuf,
     pub min_version: TlsVersion,
     pub client_certificates: ClientCertificates,
 }
 
-/// Whether clients show certificates.
+/// Whether clients must present a certificate (the listener's `verify` key).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientCertificates {
-    NotAsked,
-    /// A client may show none; one that it shows has to be right.
+    NotRequested,
+    /// A client may omit its certificate, but one that it presents must be valid.
     Optional {
         ca: PathBuf,
     },
@@ -32,20 +32,21 @@ pub enum TlsVersion {
 }
 
 impl ClientCertificates {
-    pub const WORDS: [&str; 3] = ["none", "optional", "required"];
+    /// The values of the `verify` key, in variant order.
+    pub const NAMES: [&str; 3] = ["none", "optional", "required"];
 
     pub const fn as_str(&self) -> &'static str {
         match self {
-            Self::NotAsked => Self::WORDS[0],
-            Self::Optional { .. } => Self::WORDS[1],
-            Self::Required { .. } => Self::WORDS[2],
+            Self::NotRequested => Self::NAMES[0],
+            Self::Optional { .. } => Self::NAMES[1],
+            Self::Required { .. } => Self::NAMES[2],
         }
     }
 
-    /// The authorities that may have signed them.
+    /// The file of CA certificates against which client certificates are verified.
     pub fn ca(&self) -> Option<&Path> {
         match self {
-            Self::NotAsked => None,
+            Self::NotRequested => None,
             Self::Optional { ca } | Self::Required { ca } => Some(ca),
         }
     }

@@ -1,37 +1,44 @@
-use crate::given::{Given, given};
+//! Tests for loading `[listeners.KIND.NAME]` sections.
+//!
+//! Expected problems read `message (origin); hint`. `FILE` stands for the configuration file and
+//! `DIR` for the fixture's temporary directory.
+
+use crate::fixture::{Fixture, fixture};
 use crate::{ClientCertificates, ListenerConfig, ListenerTransport, TlsVersion};
 
-fn enabled(given: &Given) -> Vec<ListenerConfig> {
-    given.load().unwrap().config.listeners.enabled
+fn enabled_listeners(fixture: &Fixture) -> Vec<ListenerConfig> {
+    fixture.load().unwrap().config.listeners.enabled
 }
 
-/// `tcp.default 0.0.0.0:1883` of each.
-fn shown(given: &Given) -> Vec<String> {
-    let shown = enabled(given);
-    let shown = shown.iter().map(|one| format!("{} {}", one.id, one.bind));
-    shown.collect()
+/// Describes each enabled listener by ID and address, such as `tcp.default 0.0.0.0:1883`.
+fn describe_listeners(fixture: &Fixture) -> Vec<String> {
+    let listeners = enabled_listeners(fixture);
+    let descriptions = listeners
+        .iter()
+        .map(|listener| format!("{} {}", listener.id, listener.bind));
+    descriptions.collect()
 }
 
-/// A listener with TLS of this kind, and the files that it needs.
-fn with_tls(kind: &str) -> Given {
-    let given = given().touch("cert").touch("key").touch("ca");
-    let given = given.set_in_dir(&format!("listeners.{kind}.a.cert=DIR/cert"));
-    given
+/// A fixture whose only enabled listener is `KIND.a`, with its TLS files created.
+fn with_tls(kind: &str) -> Fixture {
+    let fixture = fixture().touch("cert").touch("key").touch("ca");
+    let fixture = fixture.set_in_dir(&format!("listeners.{kind}.a.cert=DIR/cert"));
+    fixture
         .set_in_dir(&format!("listeners.{kind}.a.key=DIR/key"))
         .set("listeners.tcp.default.enabled=false")
 }
 
 #[test]
-fn there_is_one_without_configuration() {
+fn default_tcp_listener_exists_unless_core_only() {
     for (roles, expected) in [
         ("core,replicant", &["tcp.default 0.0.0.0:1883"][..]),
         ("core", &[]),
     ] {
-        let given = given().set(&format!("node.roles={roles}"));
-        assert_eq!(shown(&given), expected);
+        let fixture = fixture().set(&format!("node.roles={roles}"));
+        assert_eq!(describe_listeners(&fixture), expected);
     }
-    let [listener] = &enabled(&given())[..] else {
-        panic!("one listener");
+    let [listener] = &enabled_listeners(&fixture())[..] else {
+        panic!("expected exactly one listener");
     };
     assert_eq!(listener.max_connections.get(), 1_000_000);
     assert_eq!(listener.max_connect_rate, None);
@@ -43,12 +50,12 @@ fn there_is_one_without_configuration() {
         tls: None,
         websocket: None,
     };
-    assert_eq!(listener.carrier, plain);
+    assert_eq!(listener.transport, plain);
 }
 
 #[test]
-fn each_name_is_a_listener() {
-    let given = given()
+fn each_named_section_creates_a_listener() {
+    let fixture = fixture()
         .file(
             "[listeners.ws.default]\n[listeners.ws.b]\nbind = \"[::1]:2\"\n\
              [listeners]\ntcp.lan.bind = \"127.0.0.1:3\"\n",
@@ -60,7 +67,7 @@ fn each_name_is_a_listener() {
         )
         .set("listeners.tcp.default.bind=127.0.0.1:5");
     assert_eq!(
-        shown(&given),
+        describe_listeners(&fixture),
         [
             "tcp.behind_proxy 127.0.0.1:4",
             "tcp.default 127.0.0.1:5",
@@ -72,8 +79,8 @@ fn each_name_is_a_listener() {
 }
 
 #[test]
-fn layers_of_one_listener() {
-    let given = given()
+fn listener_keys_merge_across_layers() {
+    let fixture = fixture()
         .file(
             "[listeners.tcp.default]\nbind = \"127.0.0.1:1\"\nmax_connections = 5\n\
              max_connect_rate = 7\nmax_bytes_rate = \"64KB\"\nproxy_protocol = true\n",
@@ -82,18 +89,21 @@ fn layers_of_one_listener() {
         .env("QUORATE_LISTENERS__TCP__DEFAULT__MAX_MESSAGES_RATE", "9")
         .set("listeners.tcp.default.max_connect_rate=off")
         .set("listeners.tcp.default.first_packet_timeout=3s");
-    let [listener] = &enabled(&given)[..] else {
-        panic!("one listener");
+    let [listener] = &enabled_listeners(&fixture)[..] else {
+        panic!("expected exactly one listener");
     };
     assert_eq!(listener.max_connections.get(), 1_000);
     assert_eq!(listener.max_connect_rate, None);
     assert_eq!(listener.max_messages_rate.unwrap().get(), 9);
     assert_eq!(listener.max_bytes_rate.unwrap().bytes(), 64 << 10);
     assert_eq!(listener.first_packet_timeout.to_string(), "3s");
-    let origins = given.load().unwrap().origins;
+    let origins = fixture.load().unwrap().origins;
     for (key, expected) in [
-        ("bind", format!("{}:2", given.path().display())),
-        ("proxy_protocol", format!("{}:6", given.path().display())),
+        ("bind", format!("{}:2", fixture.config_path().display())),
+        (
+            "proxy_protocol",
+            format!("{}:6", fixture.config_path().display()),
+        ),
         (
             "max_connections",
             "env QUORATE_LISTENERS__TCP__DEFAULT__MAX_CONNECTIONS".to_owned(),
@@ -105,50 +115,50 @@ fn layers_of_one_listener() {
         ("enabled", "default".to_owned()),
     ] {
         let key = format!("listeners.tcp.default.{key}");
-        assert_eq!(origins.of(&key).to_string(), expected, "{key}");
+        assert_eq!(origins.get(&key).to_string(), expected, "{key}");
     }
 }
 
 #[test]
-fn a_disabled_one_is_not_read() {
-    let given = given()
+fn disabled_listener_keys_are_not_validated() {
+    let fixture = fixture()
         .file("[listeners.tls.a]\nenabled = false\nverify = \"x\"\n")
         .set("listeners.tcp.default.enabled=false")
         .set("listeners.tcp.default.bind=x");
-    let listeners = given.load().unwrap().config.listeners;
+    let listeners = fixture.load().unwrap().config.listeners;
     assert_eq!(listeners.enabled, []);
     let disabled: Vec<String> = listeners.disabled.iter().map(ToString::to_string).collect();
     assert_eq!(disabled, ["tcp.default", "tls.a"]);
 }
 
 #[test]
-fn tls_of_each_kind() {
+fn tls_settings_load_for_tls_wss_and_quic() {
     for (kind, version) in [
         ("tls", TlsVersion::V1_2),
         ("wss", TlsVersion::V1_2),
         ("quic", TlsVersion::V1_3),
     ] {
-        let given = with_tls(kind);
-        let [listener] = &enabled(&given)[..] else {
-            panic!("one listener");
+        let fixture = with_tls(kind);
+        let [listener] = &enabled_listeners(&fixture)[..] else {
+            panic!("expected exactly one listener");
         };
         let tls = listener.tls().unwrap();
-        assert_eq!(tls.cert, given.in_dir("cert"));
-        assert_eq!(tls.key, given.in_dir("key"));
+        assert_eq!(tls.cert, fixture.path_in_dir("cert"));
+        assert_eq!(tls.key, fixture.path_in_dir("key"));
         assert_eq!(tls.min_version, version);
-        assert_eq!(tls.client_certificates, ClientCertificates::NotAsked);
+        assert_eq!(tls.client_certificates, ClientCertificates::NotRequested);
         assert_eq!(listener.websocket().is_some(), kind == "wss");
-        let is_quic = matches!(listener.carrier, ListenerTransport::Quic { .. });
+        let is_quic = matches!(listener.transport, ListenerTransport::Quic { .. });
         assert_eq!(is_quic, kind == "quic");
     }
-    let newest = with_tls("tls").set("listeners.tls.a.min_tls_version=1.3");
-    let newest = enabled(&newest)[0].tls().unwrap().min_version;
-    assert_eq!(newest, TlsVersion::V1_3);
+    let tls_1_3 = with_tls("tls").set("listeners.tls.a.min_tls_version=1.3");
+    let min_version = enabled_listeners(&tls_1_3)[0].tls().unwrap().min_version;
+    assert_eq!(min_version, TlsVersion::V1_3);
 }
 
 #[test]
-fn whether_clients_are_asked_for_certificates() {
-    for (ca, verify, expected, origin) in [
+fn verify_defaults_to_required_when_client_ca_is_set() {
+    for (has_ca, verify, expected, origin) in [
         (false, None, "none", "default"),
         (false, Some("none"), "none", "--set listeners.tls.a.verify"),
         (true, None, "required", "from listeners.tls.a.client_ca"),
@@ -166,27 +176,31 @@ fn whether_clients_are_asked_for_certificates() {
         ),
         (true, Some("none"), "none", "--set listeners.tls.a.verify"),
     ] {
-        let mut given = with_tls("tls");
-        if ca {
-            given = given.set_in_dir("listeners.tls.a.client_ca=DIR/ca");
+        let mut fixture = with_tls("tls");
+        if has_ca {
+            fixture = fixture.set_in_dir("listeners.tls.a.client_ca=DIR/ca");
         }
         if let Some(verify) = verify {
-            given = given.set(&format!("listeners.tls.a.verify={verify}"));
+            fixture = fixture.set(&format!("listeners.tls.a.verify={verify}"));
         }
-        let loaded = given.load().unwrap();
+        let loaded = fixture.load().unwrap();
         let tls = loaded.config.listeners.enabled[0].tls().unwrap();
-        let clients = &tls.client_certificates;
-        assert_eq!(clients.as_str(), expected, "{ca} {verify:?}");
-        assert_eq!(clients.ca().is_some(), expected != "none");
-        let found = loaded.origins.of("listeners.tls.a.verify").to_string();
-        assert_eq!(found, origin, "{ca} {verify:?}");
+        let client_certificates = &tls.client_certificates;
+        assert_eq!(
+            client_certificates.as_str(),
+            expected,
+            "{has_ca} {verify:?}"
+        );
+        assert_eq!(client_certificates.ca().is_some(), expected != "none");
+        let actual_origin = loaded.origins.get("listeners.tls.a.verify").to_string();
+        assert_eq!(actual_origin, origin, "{has_ca} {verify:?}");
     }
 }
 
 #[test]
-fn the_size_of_a_websocket_message() {
-    let size = |given: Given| {
-        let listeners = enabled(&given);
+fn websocket_message_size_defaults_from_packet_size() {
+    let path_and_size = |fixture: Fixture| {
+        let listeners = enabled_listeners(&fixture);
         let websocket = listeners
             .iter()
             .find_map(ListenerConfig::websocket)
@@ -196,38 +210,43 @@ fn the_size_of_a_websocket_message() {
             websocket.max_message_size.to_string(),
         )
     };
-    let ws = || given().file("[listeners.ws.a]");
-    assert_eq!(size(ws()), ("/mqtt".to_owned(), "1088KB".to_owned()));
+    let ws = || fixture().file("[listeners.ws.a]");
+    assert_eq!(
+        path_and_size(ws()),
+        ("/mqtt".to_owned(), "1088KB".to_owned())
+    );
     let larger = ws().set("mqtt.max_packet_size=2MB");
-    assert_eq!(size(larger).1, "2112KB");
-    let own = ws()
+    assert_eq!(path_and_size(larger).1, "2112KB");
+    let explicit = ws()
         .set("listeners.ws.a.max_message_size=3MB")
         .set("listeners.ws.a.path=/a/b");
-    assert_eq!(size(own), ("/a/b".to_owned(), "3MB".to_owned()));
+    assert_eq!(
+        path_and_size(explicit),
+        ("/a/b".to_owned(), "3MB".to_owned())
+    );
 }
 
 #[test]
-fn values_that_are_wrong() {
-    for (set, expected) in [
+fn invalid_values_are_rejected() {
+    for (setting, expected) in [
         (
             "tcp.a.bind=1883",
-            "`1883` is not an IP address and a port (--set listeners.tcp.a.bind); \
-             write address and port, like 0.0.0.0:1883 or [::]:1883",
+            "`1883` is not an IP address and a port (--set listeners.tcp.a.bind); use IP:PORT, \
+             such as 0.0.0.0:1883 or [::]:1883",
         ),
         (
             "tcp.a.max_connections=0",
-            "`0` is no whole number from 1 to 4294967295 \
-             (--set listeners.tcp.a.max_connections)",
+            "`0` is not an integer from 1 to 4294967295 (--set listeners.tcp.a.max_connections)",
         ),
         (
             "tcp.a.max_connect_rate=none",
-            "`none` is no whole number from 1 to 4294967295 \
-             (--set listeners.tcp.a.max_connect_rate); `off` is allowed as well",
+            "`none` is not an integer from 1 to 4294967295 (--set \
+             listeners.tcp.a.max_connect_rate); `off` is also accepted",
         ),
         (
             "tcp.a.max_bytes_rate=1MB/s",
-            "a size is a whole number and a unit of B, KB, MB or GB, like `64KB` or `1MB` \
-             (--set listeners.tcp.a.max_bytes_rate); `off` is allowed as well",
+            "expected an integer with a unit of B, KB, MB or GB, such as `64KB` or `1MB` (--set \
+             listeners.tcp.a.max_bytes_rate); `off` is also accepted",
         ),
         (
             "tcp.a.proxy_protocol=yes",
@@ -236,23 +255,23 @@ fn values_that_are_wrong() {
         ),
         (
             "ws.a.path=mqtt",
-            "`mqtt` is no path of a URL (--set listeners.ws.a.path); \
-             write it like /mqtt, without `?` and `#`",
+            "`mqtt` is not a valid URL path (--set listeners.ws.a.path); use a path such as \
+             /mqtt, without `?` or `#`",
         ),
     ] {
-        let key = set.split('=').next().unwrap();
-        let given = given().set(&format!("listeners.{set}"));
-        let given = match key {
-            "tcp.a.bind" => given,
-            _ => given.set("listeners.tcp.a.bind=127.0.0.1:1"),
+        let key = setting.split('=').next().unwrap();
+        let fixture = fixture().set(&format!("listeners.{setting}"));
+        let fixture = match key {
+            "tcp.a.bind" => fixture,
+            _ => fixture.set("listeners.tcp.a.bind=127.0.0.1:1"),
         };
-        assert_eq!(given.problems(), [format!("listeners.{key}: {expected}")]);
+        assert_eq!(fixture.problems(), [format!("listeners.{key}: {expected}")]);
     }
 }
 
 #[test]
-fn unknown_keys() {
-    for (set, expected) in [
+fn unknown_keys_get_suggestions() {
+    for (setting, expected) in [
         (
             "listeners.tcp.a.bnid=x",
             "unknown key `listeners.tcp.a.bnid` (--set listeners.tcp.a.bnid); \
@@ -282,14 +301,14 @@ fn unknown_keys() {
         ),
         (
             "listeners.tcp.A.bind=x",
-            "unknown key `listeners.tcp.A.bind` (--set listeners.tcp.A.bind); \
-             a listener's name is up to 32 lower-case letters, digits and single `_`, \
-             with a letter in front",
+            "unknown key `listeners.tcp.A.bind` (--set listeners.tcp.A.bind); a listener name \
+             must be at most 32 lower-case letters, digits or single inner `_`, starting with a \
+             letter",
         ),
         (
             "listeners.tcp.bind=x",
-            "`listeners.tcp.bind` is a section, not a key (--set listeners.tcp.bind); \
-             a listener has a name: did you mean `listeners.tcp.default.bind`?",
+            "`listeners.tcp.bind` is a section, not a key (--set listeners.tcp.bind); the \
+             listener name is missing: did you mean `listeners.tcp.default.bind`?",
         ),
         (
             "listeners.ws.a=x",
@@ -300,7 +319,7 @@ fn unknown_keys() {
         ),
         (
             "listeners=x",
-            "`listeners` is a section, not a key (--set listeners); below it are \
+            "`listeners` is a section, not a key (--set listeners); its subsections are \
              listeners.tcp.default, listeners.tls.default, listeners.ws.default, \
              listeners.wss.default, listeners.quic.default",
         ),
@@ -315,9 +334,9 @@ fn unknown_keys() {
              did you mean `mqtt.max_inflight`?",
         ),
     ] {
-        assert_eq!(given().set(set).problems(), [expected]);
+        assert_eq!(fixture().set(setting).problems(), [expected]);
     }
-    let file = given().file("[listeners.tcp.default]\nmax_conections = 1\n[listeners.http.a]\n");
+    let file = fixture().file("[listeners.tcp.default]\nmax_conections = 1\n[listeners.http.a]\n");
     let mut problems = file.problems();
     problems.sort();
     assert_eq!(

@@ -1,69 +1,73 @@
-//! From sources to a checked configuration.
+//! The crate's entry point: merges defaults, file, environment and flags (later ones win) into a
+//! validated configuration.
 
 use std::collections::BTreeSet;
 
-use crate::checks::{check, check_secrets};
-use crate::client_checks::{check_clients, warn_of_clients};
+use crate::checks::{check_node, secret_file_warnings};
+use crate::client_checks::{check_clients, client_warnings};
 use crate::config::Config;
-use crate::layers::{defaults, defaults_of, environment, file, flags};
-use crate::loaded::Loaded;
-use crate::merged::Merged;
+use crate::layers::{defaults, defaults_for, environment, file, flags};
+use crate::loaded::LoadedConfig;
+use crate::merged::MergedLayers;
 use crate::origin::Origin;
 use crate::problem::ConfigError;
 use crate::reader::Reader;
 use crate::setting::Layer;
 use crate::sources::Sources;
 
-/// There is one listener before anything is configured.
-const LISTENER_OF_ALL: &str = "listeners.tcp.default";
+/// The listener that exists even if no source mentions it.
+const DEFAULT_LISTENER: &str = "listeners.tcp.default";
 
-/// Reads, merges and checks. An error names all that is wrong.
-pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
-    let mut all = defaults();
-    let mut unreadable = None;
+/// Reads, merges and validates the configuration. The error lists every problem found.
+pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
+    let mut layers = defaults();
+    let mut file_problem = None;
     match sources.file.as_deref().map(file) {
-        Some(Ok(layer)) => all.append(layer),
-        Some(Err(problem)) => unreadable = Some(problem),
+        Some(Ok(layer)) => layers.append(layer),
+        Some(Err(problem)) => file_problem = Some(problem),
         None => {}
     }
-    all.append(environment(&sources.env));
-    all.append(flags(&sources.sets));
-    match unreadable {
-        None => check_values(all),
-        // Names can still be known or unknown; about values, nothing that is
-        // said without the file could be trusted.
+    layers.append(environment(&sources.env));
+    layers.append(flags(&sources.overrides));
+    match file_problem {
+        None => merge_and_validate(layers),
+        // Without the file, validating values would give misleading results. Unknown keys in the
+        // other layers are still reported.
         Some(problem) => {
-            all.problems.insert(0, problem);
-            Err(ConfigError::new(all.problems))
+            layers.problems.insert(0, problem);
+            Err(ConfigError::new(layers.problems))
         }
     }
 }
 
-fn check_values(all: Layer) -> Result<Loaded, ConfigError> {
-    let sections: BTreeSet<&str> = all.named.keys().map(String::as_str).collect();
-    let of_listeners = defaults_of(sections.into_iter().chain([LISTENER_OF_ALL]));
-    let settings = of_listeners.settings.into_iter().chain(all.settings);
-    let merged = Merged::new(settings, all.named);
-    let mut problems = all.problems;
+fn merge_and_validate(layers: Layer) -> Result<LoadedConfig, ConfigError> {
+    let sections: BTreeSet<&str> = layers.named_sections.keys().map(String::as_str).collect();
+    let listener_defaults = defaults_for(sections.into_iter().chain([DEFAULT_LISTENER]));
+    let settings = listener_defaults
+        .settings
+        .into_iter()
+        .chain(layers.settings);
+    let merged = MergedLayers::new(settings, layers.named_sections);
+    let mut problems = layers.problems;
     let mut reader = Reader::new(&merged);
     let config = reader.config();
     problems.extend(reader.problems);
-    let mut warnings = all.warnings;
+    let mut warnings = layers.warnings;
     warnings.extend(reader.warnings);
     let mut origins = merged.origins().clone();
     if let Some(config) = &config {
-        for (key, origin) in derived(config) {
-            if !origins.has(&key) {
+        for (key, origin) in derived_origins(config) {
+            if !origins.contains(&key) {
                 origins.insert(key, origin);
             }
         }
-        problems.extend(check(config, &origins));
+        problems.extend(check_node(config, &origins));
         problems.extend(check_clients(config, &origins));
-        warnings.extend(check_secrets(config));
-        warnings.extend(warn_of_clients(config, &origins));
+        warnings.extend(secret_file_warnings(config));
+        warnings.extend(client_warnings(config, &origins));
     }
     match config {
-        Some(config) if problems.is_empty() => Ok(Loaded {
+        Some(config) if problems.is_empty() => Ok(LoadedConfig {
             config,
             warnings,
             origins,
@@ -72,26 +76,27 @@ fn check_values(all: Layer) -> Result<Loaded, ConfigError> {
     }
 }
 
-/// Keys whose value comes from others if nobody sets them, and which those are.
-fn derived(config: &Config) -> Vec<(String, Origin)> {
-    let mut derived = vec![
+/// Lists the keys whose default is derived from other keys, each with the origin to report when it
+/// is not set explicitly.
+fn derived_origins(config: &Config) -> Vec<(String, Origin)> {
+    let mut origins = vec![
         ("transport.advertise".to_owned(), Origin::NAME_AND_BIND),
         (
             "mqtt.session_expiry_v3".to_owned(),
-            Origin::of_other("mqtt.session_expiry_max"),
+            Origin::derived_from("mqtt.session_expiry_max"),
         ),
     ];
     for listener in &config.listeners.enabled {
         let section = listener.id.section();
         if listener.websocket().is_some() {
-            let origin = Origin::of_other("mqtt.max_packet_size");
-            derived.push((format!("{section}.max_message_size"), origin));
+            let origin = Origin::derived_from("mqtt.max_packet_size");
+            origins.push((format!("{section}.max_message_size"), origin));
         }
-        let asks = listener.tls().and_then(|tls| tls.client_certificates.ca());
-        if asks.is_some() {
-            let origin = Origin::of_other(&format!("{section}.client_ca"));
-            derived.push((format!("{section}.verify"), origin));
+        let client_ca = listener.tls().and_then(|tls| tls.client_certificates.ca());
+        if client_ca.is_some() {
+            let origin = Origin::derived_from(&format!("{section}.client_ca"));
+            origins.push((format!("{section}.verify"), origin));
         }
     }
-    derived
+    origins
 }

@@ -1,3 +1,7 @@
+//! Tests for loading a configuration: layer precedence, value parsing, error messages and secrets.
+//!
+//! Expected problems read `message (origin); hint`, with `FILE` for the configuration file.
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -5,13 +9,13 @@ use std::path::{Path, PathBuf};
 use proptest::prelude::*;
 use quorate_model::cluster::member::Roles;
 
-use crate::given::given;
-use crate::schema::{paths, variable};
+use crate::fixture::fixture;
+use crate::schema::{all_keys, variable_name};
 use crate::{LogFormat, Sources, load};
 
 #[test]
-fn without_sources_there_are_defaults() {
-    let loaded = given().load().unwrap();
+fn empty_sources_yield_defaults() {
+    let loaded = fixture().load().unwrap();
     let config = &loaded.config;
     assert_eq!(config.node.name.as_str(), "quorate@127.0.0.1");
     assert_eq!(config.node.roles, Roles::Both);
@@ -29,7 +33,7 @@ fn without_sources_there_are_defaults() {
 
 #[test]
 fn later_layers_win() {
-    let file = given().file("node.name = \"file@h\"\nlog.level = \"warn\"");
+    let file = fixture().file("node.name = \"file@h\"\nlog.level = \"warn\"");
     assert_eq!(file.load().unwrap().config.node.name.as_str(), "file@h");
     let env = file.env("QUORATE_NODE__NAME", "env@h");
     assert_eq!(env.load().unwrap().config.node.name.as_str(), "env@h");
@@ -38,29 +42,29 @@ fn later_layers_win() {
     assert_eq!(loaded.config.node.name.as_str(), "last@h");
     assert_eq!(loaded.config.log.level.as_str(), "warn");
     let origins = loaded.origins;
-    assert_eq!(origins.of("node.name").to_string(), "--set node.name");
-    let file_line = format!("{}:2", flag.path().display());
-    assert_eq!(origins.of("log.level").to_string(), file_line);
-    assert_eq!(origins.of("log.format").to_string(), "default");
+    assert_eq!(origins.get("node.name").to_string(), "--set node.name");
+    let file_line = format!("{}:2", flag.config_path().display());
+    assert_eq!(origins.get("log.level").to_string(), file_line);
+    assert_eq!(origins.get("log.format").to_string(), "default");
 }
 
 #[test]
-fn what_to_advertise_follows_name_and_bind() {
+fn advertise_defaults_to_node_host_and_bind_port() {
     for (name, bind, advertise) in [
         ("a@10.0.0.1", "0.0.0.0:1", "10.0.0.1:1"),
         ("a@2001:db8::1", "[::]:2", "[2001:db8::1]:2"),
         ("a@core.example", "0.0.0.0:3", "core.example:3"),
     ] {
-        let given = given()
+        let fixture = fixture()
             .set(&format!("node.name={name}"))
             .set(&format!("transport.bind={bind}"));
-        let loaded = given.load().unwrap();
+        let loaded = fixture.load().unwrap();
         assert_eq!(loaded.config.transport.advertise.to_string(), advertise);
     }
 }
 
 #[test]
-fn roles_in_every_spelling() {
+fn roles_accept_arrays_and_comma_separated_strings() {
     for (text, roles) in [
         ("[\"core\"]", Roles::Core),
         ("core", Roles::Core),
@@ -69,22 +73,22 @@ fn roles_in_every_spelling() {
         (" replicant , core ,", Roles::Both),
         ("[\"replicant\", \"core\"]", Roles::Both),
     ] {
-        let env = given().env("QUORATE_NODE__ROLES", text);
+        let env = fixture().env("QUORATE_NODE__ROLES", text);
         assert_eq!(env.load().unwrap().config.node.roles, roles, "{text}");
-        let flag = given().set(&format!("node.roles={text}"));
+        let flag = fixture().set(&format!("node.roles={text}"));
         assert_eq!(flag.load().unwrap().config.node.roles, roles, "{text}");
     }
-    let file = given().file("[node]\nroles = [\"core\", \"replicant\"]");
+    let file = fixture().file("[node]\nroles = [\"core\", \"replicant\"]");
     assert_eq!(file.load().unwrap().config.node.roles, Roles::Both);
     assert_eq!(
-        given().env("QUORATE_NODE__ROLES", "cor").problems(),
+        fixture().env("QUORATE_NODE__ROLES", "cor").problems(),
         ["node.roles: unknown value `cor` (env QUORATE_NODE__ROLES); did you mean `core`?"]
     );
 }
 
 #[test]
-fn text_that_looks_like_something_else_stays_text() {
-    for (given_text, expected) in [
+fn string_keys_keep_values_that_look_like_other_types() {
+    for (input, expected) in [
         ("0123", "0123"),
         ("1e3", "1e3"),
         ("true", "true"),
@@ -92,28 +96,34 @@ fn text_that_looks_like_something_else_stays_text() {
         ("'literal'", "literal"),
         ("1979-05-27", "1979-05-27"),
     ] {
-        let flag = given().set(&format!("cluster.name={given_text}"));
+        let flag = fixture().set(&format!("cluster.name={input}"));
         assert_eq!(flag.load().unwrap().config.cluster.name.as_str(), expected);
-        let env = given().env("QUORATE_CLUSTER__NAME", given_text);
+        let env = fixture().env("QUORATE_CLUSTER__NAME", input);
         assert_eq!(env.load().unwrap().config.cluster.name.as_str(), expected);
     }
-    let what = "a node name is name@host, like core1@10.0.0.1; the @ is missing";
+    let message = "a node name is name@host, like core1@10.0.0.1; the @ is missing";
     assert_eq!(
-        given().set("node.name=123").problems(),
-        [format!("node.name: {what} (--set node.name)")]
+        fixture().set("node.name=123").problems(),
+        [format!("node.name: {message} (--set node.name)")]
     );
-    let equals = given().set("node.cookie=abcdefghijklmnop=q==");
-    let cookie = equals.load().unwrap().config.node.cookie.unwrap();
+    let with_equals_signs = fixture().set("node.cookie=abcdefghijklmnop=q==");
+    let cookie = with_equals_signs
+        .load()
+        .unwrap()
+        .config
+        .node
+        .cookie
+        .unwrap();
     assert_eq!(cookie.reveal(), "abcdefghijklmnop=q==");
 }
 
 #[test]
 fn dial_is_merged_entry_by_entry() {
-    let given = given()
+    let fixture = fixture()
         .file("[transport.dial]\n\"a@h\" = \"h:1\"\n\"b@h\" = \"h:2\"")
         .env("QUORATE_TRANSPORT__DIAL", "{ \"b@h\" = \"h:3\" }")
         .set("transport.dial.\"c@10.0.0.1\"=h:4");
-    let dial = given.load().unwrap().config.transport.dial;
+    let dial = fixture.load().unwrap().config.transport.dial;
     let dial: Vec<_> = dial
         .iter()
         .map(|(name, target)| format!("{name} {target}"))
@@ -122,12 +132,12 @@ fn dial_is_merged_entry_by_entry() {
 }
 
 #[test]
-fn unknown_keys_in_a_file() {
-    let given = given().file(
+fn unknown_keys_in_file_get_suggestions() {
+    let fixture = fixture().file(
         "[node]\nnmae = \"x\"\nlevel = \"info\"\nwhatever = 1\n\
          [transprot]\nbind = \"\"\n[webhook]\nmax_inflight = 1\n[log]\nformat = 1\n",
     );
-    let mut problems = given.problems();
+    let mut problems = fixture.problems();
     problems.sort();
     assert_eq!(
         problems,
@@ -145,8 +155,8 @@ fn unknown_keys_in_a_file() {
 }
 
 #[test]
-fn unknown_keys_of_flags() {
-    for (set, expected) in [
+fn unknown_keys_in_flags_get_suggestions() {
+    for (setting, expected) in [
         (
             "node.nmae=x",
             "unknown key `node.nmae` (--set node.nmae); did you mean `node.name`?",
@@ -170,27 +180,28 @@ fn unknown_keys_of_flags() {
         ),
         (
             "node..name=x",
-            "`node..name` is no key (--set node..name); \
-             write --set key=value, like --set node.name=core1@10.0.0.1",
+            "`node..name` is not a valid key (--set node..name); use --set key=value, such as \
+             --set node.name=core1@10.0.0.1",
         ),
         (
             "[node]\nname=x",
-            "`[node]\nname` is no key (--set [node]\nname); \
-             write --set key=value, like --set node.name=core1@10.0.0.1",
+            "`[node]\n\
+             name` is not a valid key (--set [node]\n\
+             name); use --set key=value, such as --set node.name=core1@10.0.0.1",
         ),
         (
             "node.name hunter2",
-            "--set node.name: the `=` is missing; \
-             write --set key=value, like --set node.name=core1@10.0.0.1",
+            "--set node.name: the `=` is missing; use --set key=value, such as --set \
+             node.name=core1@10.0.0.1",
         ),
     ] {
-        assert_eq!(given().set(set).problems(), [expected]);
+        assert_eq!(fixture().set(setting).problems(), [expected]);
     }
 }
 
 #[test]
-fn values_that_are_wrong() {
-    let given = given()
+fn invalid_values_are_reported_with_their_origin() {
+    let fixture = fixture()
         .file("[node]\nname = 1\nroles = [1]\n[transport.dial]\n\"a@h\" = \"h\"\nb = \"h:1\"\n\"c@h\" = 1")
         .env("QUORATE_LOG__FORMAT", "jsno")
         .env("QUORATE_CLUSTER__DISCOVERY_STRATEGY", "manaul")
@@ -198,7 +209,7 @@ fn values_that_are_wrong() {
         .set("log.level=inof")
         .set("cluster.name=a b")
         .set("transport.dial=5");
-    let mut problems = given.problems();
+    let mut problems = fixture.problems();
     problems.sort();
     assert_eq!(
         problems,
@@ -211,10 +222,10 @@ fn values_that_are_wrong() {
             "log.level: unknown level `inof` (--set log.level); did you mean `info`?",
             "node.name: expected a string, found integer (FILE:2)",
             "node.roles: expected an array of strings, found integer (FILE:3)",
-            "transport.bind: `localhost:1` is not an IP address and a port \
-             (--set transport.bind); write address and port, like 0.0.0.0:1883 or [::]:1883",
-            "transport.dial.\"a@h\": an address is host:port, like 10.0.0.1:4370 or \
-             [::1]:4370; the port is missing (FILE:5)",
+            "transport.bind: `localhost:1` is not an IP address and a port (--set \
+             transport.bind); use IP:PORT, such as 0.0.0.0:1883 or [::]:1883",
+            "transport.dial.\"a@h\": missing port: expected host:port, such as 10.0.0.1:4370 or \
+             [::1]:4370 (FILE:5)",
             "transport.dial.\"b\": a node name is name@host, like core1@10.0.0.1; \
              the @ is missing (FILE:6)",
             "transport.dial.\"c@h\": expected a string, found integer (FILE:7)",
@@ -225,51 +236,55 @@ fn values_that_are_wrong() {
 }
 
 #[test]
-fn files_that_cannot_be_read() {
+fn missing_or_malformed_file_is_reported() {
     let missing = Sources {
         file: Some("/no/such/quorate.toml".into()),
         ..Sources::default()
     };
     assert_eq!(
         load(&missing).unwrap_err().to_string(),
-        "cannot read the configuration file /no/such/quorate.toml: \
-         No such file or directory (os error 2)\n\
-         hint: `quorate config example core` prints one to start from"
+        "cannot read the configuration file /no/such/quorate.toml: No such file or directory (os \
+         error 2)\n\
+         hint: `quorate config example core` prints an example to start from"
     );
-    let broken = given().file("[node]\ncookie = \"hunter2\n");
-    let [problem] = &broken.problems()[..] else {
-        panic!("one problem");
+    let malformed = fixture().file("[node]\ncookie = \"hunter2\n");
+    let [problem] = &malformed.problems()[..] else {
+        panic!("expected exactly one problem");
     };
     assert!(problem.starts_with("not valid TOML: "), "{problem}");
     assert!(problem.ends_with(" (FILE:2)"), "{problem}");
     assert!(!problem.contains("hunter2"));
-    let more = broken.set("node.nmae=x").set("admin.bind=0.0.0.0:1");
-    let more = more.problems();
-    assert_eq!(more.len(), 2, "names are checked, values are not: {more:?}");
+    let with_flags = malformed.set("node.nmae=x").set("admin.bind=0.0.0.0:1");
+    let problems = with_flags.problems();
+    assert_eq!(
+        problems.len(),
+        2,
+        "expected unknown keys to be reported but values not to be validated: {problems:?}"
+    );
 }
 
 #[test]
-fn no_text_of_a_cookie_is_shown() {
-    for given in [
-        given().env("QUORATE_NODE__COOKIE", "hunter2"),
-        given().set("node.cookie=hunter2"),
-        given().file("node.cookie = [\"hunter2\"]"),
-        given().set("node.cookie=file:hunter2"),
+fn cookie_never_appears_in_output() {
+    for fixture in [
+        fixture().env("QUORATE_NODE__COOKIE", "hunter2"),
+        fixture().set("node.cookie=hunter2"),
+        fixture().file("node.cookie = [\"hunter2\"]"),
+        fixture().set("node.cookie=file:hunter2"),
     ] {
-        assert!(!given.problems().concat().contains("hunter2"));
+        assert!(!fixture.problems().concat().contains("hunter2"));
     }
-    let loaded = given().set("node.cookie=hunter2-hunter2-hunter2").load();
+    let loaded = fixture().set("node.cookie=hunter2-hunter2-hunter2").load();
     let loaded = loaded.unwrap();
     assert!(!format!("{loaded:?}{}", loaded.show(true)).contains("hunter2"));
 }
 
 #[test]
-fn a_cookie_from_a_file() {
-    let given = given();
-    let path = given.in_dir("cookie");
+fn cookie_is_read_from_file() {
+    let fixture = fixture();
+    let path = fixture.path_in_dir("cookie");
     fs::write(&path, "0123456789abcdef\n").unwrap();
-    let given = given.set(&format!("node.cookie=file://{}", path.display()));
-    let loaded = given.load().unwrap();
+    let fixture = fixture.set(&format!("node.cookie=file://{}", path.display()));
+    let loaded = fixture.load().unwrap();
     assert_eq!(
         loaded.config.node.cookie.unwrap().reveal(),
         "0123456789abcdef"
@@ -277,44 +292,49 @@ fn a_cookie_from_a_file() {
 }
 
 #[test]
-fn secrets_open_to_others_are_warned_of() {
-    let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
-    let given = given();
+fn world_readable_secret_files_cause_warnings() {
+    let set_mode = |path: &Path, bits| fs::set_permissions(path, Permissions::from_mode(bits));
+    let fixture = fixture();
     let pki = ["ca", "cert", "key"].map(|name| {
-        let path = given.in_dir(name);
+        let path = fixture.path_in_dir(name);
         fs::write(&path, "").unwrap();
-        mode(&path, 0o644).unwrap();
+        set_mode(&path, 0o644).unwrap();
         format!("{name} = \"{}\"\n", path.display())
     });
-    let key = given.in_dir("key");
-    let given = given.file(&format!(
+    let key = fixture.path_in_dir("key");
+    let fixture = fixture.file(&format!(
         "node.cookie = \"0123456789abcdef\"\n[transport]\n{}",
         pki.concat()
     ));
-    mode(&given.path(), 0o604).unwrap();
-    let warnings = given.load().unwrap().warnings;
-    let warnings: Vec<_> = warnings.iter().map(|warning| warning.what()).collect();
-    let expected = [(given.path(), "0604"), (key.clone(), "0644")].map(|(path, mode)| {
+    set_mode(&fixture.config_path(), 0o604).unwrap();
+    let warnings = fixture.load().unwrap().warnings;
+    let warnings: Vec<_> = warnings.iter().map(|warning| warning.message()).collect();
+    let expected = [(fixture.config_path(), "0604"), (key.clone(), "0644")].map(|(path, mode)| {
         let path = path.display();
-        format!("{path} holds a secret, and others may read it (mode {mode})")
+        format!("{path} contains a secret but is readable by other users (mode {mode})")
     });
     assert_eq!(warnings, expected);
-    mode(&given.path(), 0o600).unwrap();
-    mode(&key, 0o600).unwrap();
-    assert_eq!(given.load().unwrap().warnings, []);
+    set_mode(&fixture.config_path(), 0o600).unwrap();
+    set_mode(&key, 0o600).unwrap();
+    assert_eq!(fixture.load().unwrap().warnings, []);
 }
 
 #[test]
-fn every_key_has_a_variable_and_a_flag() {
-    for (path, key) in paths("extra") {
+fn every_key_can_be_set_by_variable_and_flag() {
+    for (path, key) in all_keys("extra") {
         let default = key.default.unwrap_or("{}");
-        let env = given().env(&variable(&path), default);
-        let flag = given().set(&format!("{path}={default}"));
-        for given in [env, flag] {
-            if let Err(error) = given.load() {
-                let unknown = ["unknown key", "unknown section", "unknown environment"];
+        let env = fixture().env(&variable_name(&path), default);
+        let flag = fixture().set(&format!("{path}={default}"));
+        for fixture in [env, flag] {
+            if let Err(error) = fixture.load() {
+                let unknown_key_phrases = ["unknown key", "unknown section", "unknown environment"];
                 let error = error.to_string();
-                assert!(!unknown.iter().any(|what| error.contains(what)), "{error}");
+                assert!(
+                    !unknown_key_phrases
+                        .iter()
+                        .any(|phrase| error.contains(phrase)),
+                    "{error}"
+                );
             }
         }
     }
@@ -322,17 +342,17 @@ fn every_key_has_a_variable_and_a_flag() {
 
 proptest! {
     #[test]
-    fn any_text_is_read_or_refused(
-        set in "(node|listeners|log|transport|x)(\\.(name|level|dial|tcp|ws|path|y)){0,3}[^a]{0,2}=.{0,12}",
-        key in 0..paths("a").len(),
+    fn loading_never_panics_and_show_round_trips(
+        setting in "(node|listeners|log|transport|x)(\\.(name|level|dial|tcp|ws|path|y)){0,3}[^a]{0,2}=.{0,12}",
+        key in 0..all_keys("a").len(),
         text in "[\\[{\"']?.{0,12}[\\]}\"']?",
         file in "(\\[node\\]\n)?(name|roles|transport\\.dial|x) ?= ?.{0,12}\n",
     ) {
-        let any = given().file(&file).set(&set).env(&variable(&paths("a")[key].0), &text);
-        if let Ok(loaded) = any.load() {
-            let again = given().file(&loaded.show(true)).load();
+        let input = fixture().file(&file).set(&setting).env(&variable_name(&all_keys("a")[key].0), &text);
+        if let Ok(loaded) = input.load() {
+            let reloaded = fixture().file(&loaded.show(true)).load();
             if loaded.config.node.cookie.is_none() {
-                prop_assert_eq!(again.unwrap().show(false), loaded.show(false));
+                prop_assert_eq!(reloaded.unwrap().show(false), loaded.show(false));
             }
         }
     }

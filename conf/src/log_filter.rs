@@ -1,12 +1,12 @@
-//! What is logged: a level, and other levels for parts of the program.
+//! Validation of `log.level`: a default level and optional per-target levels.
 
 use std::fmt;
 
 use thiserror::Error;
 
-use crate::nearest::nearest;
+use crate::suggest::closest_match;
 
-/// `info`, or directives as tracing has them: `info,quorate_core=debug`.
+/// A level such as `info`, or `tracing` directives such as `info,quorate_core=debug`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogFilter(String);
 
@@ -14,15 +14,15 @@ pub struct LogFilter(String);
 pub enum LogFilterError {
     #[error("unknown level `{0}`")]
     UnknownLevel(String),
-    #[error("`{0}` is no directive like quorate_core=debug")]
+    #[error("`{0}` is not a valid directive such as quorate_core=debug")]
     BadDirective(String),
 }
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 impl LogFilter {
-    /// tracing takes a lone word that is no level for the name of a target,
-    /// so that `inof` silences the log. Here a lone word is a level.
+    /// Validates `text`, requiring every bare word to be a level. `tracing` would treat an unknown
+    /// word as a target name, so a typo such as `inof` would silence the log.
     pub fn new(text: &str) -> Result<Self, LogFilterError> {
         let directives: Vec<&str> = text.split(',').map(str::trim).collect();
         for directive in &directives {
@@ -46,15 +46,15 @@ impl LogFilter {
 }
 
 fn target_is_valid(target: &str) -> bool {
-    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b':');
-    !target.is_empty() && target.bytes().all(is_word)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b':');
+    !target.is_empty() && target.bytes().all(is_allowed)
 }
 
 impl LogFilterError {
     pub(crate) fn hint(&self) -> String {
         match self {
-            Self::UnknownLevel(level) => match nearest(level, LEVELS) {
-                Some(near) => format!("did you mean `{near}`?"),
+            Self::UnknownLevel(level) => match closest_match(level, LEVELS) {
+                Some(suggestion) => format!("did you mean `{suggestion}`?"),
                 None => format!("the levels are {}", LEVELS.join(", ")),
             },
             Self::BadDirective(_) => "write LEVEL or TARGET=LEVEL, separated by commas".to_owned(),
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_and_directives() {
+    fn validates_levels_and_directives() {
         for text in [
             "info",
             "OFF",

@@ -1,4 +1,4 @@
-//! The layers as one: a value a key, and where it came from.
+//! All configuration layers merged into one unparsed value per key, each with its origin.
 
 use std::collections::BTreeMap;
 
@@ -8,23 +8,23 @@ use figment::value::{Tag, Value};
 use crate::origin::{Origin, Origins};
 use crate::setting::Setting;
 
-pub(crate) struct Merged {
+pub(crate) struct MergedLayers {
     values: Figment,
     origins: Origins,
 }
 
-impl Merged {
-    /// Later settings win. A section that was named is there, even if
-    /// nothing is set in it but what `settings` bring as its defaults.
+impl MergedLayers {
+    /// Merges `settings`; later ones win. `named_sections` records where the user first mentioned
+    /// each listener section, which gives it an origin even if all its keys are defaults.
     pub(crate) fn new(
         settings: impl IntoIterator<Item = Setting>,
-        named: BTreeMap<String, Origin>,
+        named_sections: BTreeMap<String, Origin>,
     ) -> Self {
         let mut merged = Self {
             values: Figment::new(),
             origins: Origins::default(),
         };
-        for (section, origin) in named {
+        for (section, origin) in named_sections {
             merged.origins.insert(section, origin);
         }
         for setting in settings {
@@ -35,20 +35,20 @@ impl Merged {
         merged
     }
 
-    pub(crate) fn text(&self, key: &str) -> Option<(String, Origin)> {
+    pub(crate) fn get_string(&self, key: &str) -> Option<(String, Origin)> {
         let value = self.values.find_value(key).ok()?;
         let origin = self.origin(value.tag());
         Some((value.into_string()?, origin))
     }
 
-    pub(crate) fn list(&self, key: &str) -> Option<(Vec<String>, Origin)> {
+    pub(crate) fn get_list(&self, key: &str) -> Option<(Vec<String>, Origin)> {
         let value = self.values.find_value(key).ok()?;
         let origin = self.origin(value.tag());
         let items = value.into_array()?.into_iter();
         Some((items.filter_map(Value::into_string).collect(), origin))
     }
 
-    pub(crate) fn table(&self, key: &str) -> BTreeMap<String, (String, Origin)> {
+    pub(crate) fn get_table(&self, key: &str) -> BTreeMap<String, (String, Origin)> {
         let value = self.values.find_value(key).ok();
         let entries = value.and_then(Value::into_dict).unwrap_or_default();
         entries
@@ -60,11 +60,11 @@ impl Merged {
             .collect()
     }
 
-    /// Of the sections below this one.
-    pub(crate) fn names(&self, section: &str) -> Vec<String> {
+    /// Names of the sections directly below `section`.
+    pub(crate) fn subsection_names(&self, section: &str) -> Vec<String> {
         let value = self.values.find_value(section).ok();
-        let below = value.and_then(Value::into_dict).unwrap_or_default();
-        below.into_keys().collect()
+        let children = value.and_then(Value::into_dict).unwrap_or_default();
+        children.into_keys().collect()
     }
 
     fn origin(&self, tag: Tag) -> Origin {
@@ -74,7 +74,7 @@ impl Merged {
         })
     }
 
-    /// Of all values, and of the sections that the user has named.
+    /// Origins of all values, and of the listener sections that the user mentioned.
     pub(crate) fn origins(&self) -> &Origins {
         &self.origins
     }

@@ -1,49 +1,49 @@
-//! What clients may do, and how much of it.
+//! The `[mqtt]` section: protocol limits and optional features for MQTT clients.
 
 use crate::byte_size::ByteSize;
 use crate::human_duration::HumanDuration;
 use crate::shared_strategy::SharedStrategy;
 
-/// `[mqtt]`: the same for all listeners.
+/// Settings that apply to the clients of all listeners.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MqttConfig {
-    /// Of a whole packet, header included, in both directions. At most
-    /// 268,435,460 bytes, which is what the protocol can count.
+    /// Maximum size of a packet from a client, header included. At most 268,435,460 bytes, the
+    /// protocol's limit.
     pub max_packet_size: ByteSize,
-    /// Of packets of this node's clients that have not come to their end.
+    /// Maximum total size of the partially received packets of all clients on this node.
     pub max_partial_packet_bytes: ByteSize,
-    /// Of one node, with and without a connection.
+    /// Maximum number of sessions on this node, connected or not.
     pub max_sessions: u32,
-    /// Messages with QoS 1 and 2 that are sent to a client and not
-    /// acknowledged yet; a client may ask for fewer.
+    /// Maximum number of unacknowledged QoS 1 and 2 messages sent to one client. The client's
+    /// Receive Maximum may lower it.
     pub max_inflight: u16,
-    /// The same towards the broker: what it allows a client.
+    /// Maximum number of unacknowledged QoS 1 and 2 messages that one client may send.
     pub receive_maximum: u16,
-    /// Of messages that wait for one session.
+    /// Maximum total size of the messages queued for one session.
     pub max_queue_bytes: ByteSize,
     pub max_queue_messages: u32,
-    /// Whether messages of QoS 0 are kept for sessions whose clients are away.
+    /// Whether QoS 0 messages are stored for offline persistent sessions.
     pub keep_qos_0: bool,
-    /// Whole seconds. Clients that ask for more get this.
+    /// Upper limit on the session expiry interval that clients request. Whole seconds.
     pub session_expiry_max: HumanDuration,
-    /// Whole seconds, at most `session_expiry_max`. For clients of MQTT 3.1.1
-    /// without a clean session, which cannot ask.
+    /// Session expiry for MQTT 3.1.1 clients with Clean Session 0, which cannot request one. Whole
+    /// seconds, at most `session_expiry_max`.
     pub session_expiry_v3: HumanDuration,
-    /// A client that is silent for its keep alive times this is gone.
+    /// A client is disconnected after being idle for this multiple of its keep-alive.
     pub keepalive_multiplier: f64,
-    /// In seconds; in place of the keep alive that the client asks for.
+    /// Server Keep Alive in seconds, which overrides the value that an MQTT 5 client requests.
     pub server_keepalive: Option<u16>,
     pub max_client_id_bytes: u16,
     pub max_topic_levels: u16,
-    /// Aliases that a client may define; 0 for none.
+    /// Number of topic aliases that a client may define; 0 disables them.
     pub max_topic_alias: u16,
-    /// Of one client.
+    /// Per client.
     pub max_subscriptions: u32,
-    /// Of the filters of one client.
+    /// Maximum total size of one client's topic filters.
     pub max_subscription_bytes: ByteSize,
-    /// In the whole cluster.
+    /// Cluster-wide.
     pub max_retained_messages: u32,
-    /// In the whole cluster, topics included.
+    /// Cluster-wide, including topics.
     pub max_retained_bytes: ByteSize,
     /// 0, 1 or 2.
     pub max_qos: u8,
@@ -51,12 +51,10 @@ pub struct MqttConfig {
     pub wildcard_subscription: bool,
     pub shared_subscription: bool,
     pub shared_subscription_strategy: SharedStrategy,
-    /// What the topics begin with that clients are told to take for responses; the
-    /// client's id follows it.
+    /// Prefix of the Response Information sent to MQTT 5 clients; the client ID is appended.
     pub response_prefix: Option<String>,
-    /// Other servers, in words that clients understand; told to those that
-    /// are sent away.
+    /// Server Reference sent in DISCONNECT to point MQTT 5 clients to other servers.
     pub server_reference: Option<String>,
-    /// For clients to go when the node stops.
+    /// Time allowed for closing client connections gracefully when the node stops.
     pub drain_timeout: HumanDuration,
 }

@@ -1,18 +1,21 @@
+//! Tests for the defaults, accepted forms and limits of `[mqtt]` keys and `broker.threads`.
+
 use std::num::NonZeroU16;
 
-use crate::given::given;
+use crate::fixture::fixture;
 use crate::{MqttConfig, SharedStrategy};
 
-fn mqtt(sets: &[&str]) -> MqttConfig {
-    let given = sets
-        .iter()
-        .fold(given(), |given, set| given.set(&format!("mqtt.{set}")));
-    given.load().unwrap().config.mqtt
+/// Loads the defaults with `key=value` overrides relative to the `[mqtt]` section.
+fn load_mqtt(overrides: &[&str]) -> MqttConfig {
+    let fixture = overrides.iter().fold(fixture(), |fixture, setting| {
+        fixture.set(&format!("mqtt.{setting}"))
+    });
+    fixture.load().unwrap().config.mqtt
 }
 
 #[test]
-fn defaults() {
-    let config = given().load().unwrap().config;
+fn unset_keys_have_expected_defaults() {
+    let config = fixture().load().unwrap().config;
     let size = |text: &str| text.parse().unwrap();
     let duration = |text: &str| text.parse().unwrap();
     let expected = MqttConfig {
@@ -51,116 +54,171 @@ fn defaults() {
 }
 
 #[test]
-fn numbers_in_every_spelling() {
+fn numbers_and_booleans_accept_quoted_and_native_forms() {
     for spelling in ["7", "\"7\"", "0x7", "+7"] {
-        let file = given().file(&format!("mqtt.max_inflight = {spelling}"));
+        let file = fixture().file(&format!("mqtt.max_inflight = {spelling}"));
         assert_eq!(file.load().unwrap().config.mqtt.max_inflight, 7);
-        let env = given().env("QUORATE_MQTT__MAX_INFLIGHT", spelling);
+        let env = fixture().env("QUORATE_MQTT__MAX_INFLIGHT", spelling);
         assert_eq!(env.load().unwrap().config.mqtt.max_inflight, 7);
-        let set = format!("max_inflight={spelling}");
-        assert_eq!(mqtt(&[&set]).max_inflight, 7);
+        let setting = format!("max_inflight={spelling}");
+        assert_eq!(load_mqtt(&[&setting]).max_inflight, 7);
     }
     for spelling in ["1_000_000", "\"1000000\"", "\"1000000B\""] {
-        let file = given().file(&format!("mqtt.max_packet_size = {spelling}"));
+        let file = fixture().file(&format!("mqtt.max_packet_size = {spelling}"));
         let size = file.load().unwrap().config.mqtt.max_packet_size;
         assert_eq!(size.bytes(), 1_000_000);
     }
     for (spelling, expected) in [("2", 2.0), ("2.0", 2.0), ("\"2.5\"", 2.5)] {
-        let file = given().file(&format!("mqtt.keepalive_multiplier = {spelling}"));
-        let found = file.load().unwrap().config.mqtt.keepalive_multiplier;
-        assert_eq!(found, expected);
+        let file = fixture().file(&format!("mqtt.keepalive_multiplier = {spelling}"));
+        let multiplier = file.load().unwrap().config.mqtt.keepalive_multiplier;
+        assert_eq!(multiplier, expected);
     }
     for (spelling, expected) in [("true", true), ("false", false), ("\"false\"", false)] {
-        let file = given().file(&format!("mqtt.retain_available = {spelling}"));
+        let file = fixture().file(&format!("mqtt.retain_available = {spelling}"));
         assert_eq!(file.load().unwrap().config.mqtt.retain_available, expected);
     }
 }
 
 #[test]
-fn bounds() {
-    let whole = |text: &str, range: &str| format!("`{text}` is no whole number from {range}");
-    for (key, good, bad) in [
+fn values_outside_their_range_are_rejected() {
+    let range_error = |text: &str, range: &str| format!("`{text}` is not an integer from {range}");
+    for (key, valid, invalid) in [
         (
             "max_packet_size",
             &["20B", "268435460"][..],
             &[
                 ("19B", "19 is not between 20 and 268435460".to_owned()),
-                ("256.1MB", "a size is a whole number and a unit of B, KB, MB or GB, like `64KB` or `1MB`".to_owned()),
-                ("268435461", "268435461 is not between 20 and 268435460".to_owned()),
+                (
+                    "256.1MB",
+                    "expected an integer with a unit of B, KB, MB or GB, such as `64KB` or `1MB`"
+                        .to_owned(),
+                ),
+                (
+                    "268435461",
+                    "268435461 is not between 20 and 268435460".to_owned(),
+                ),
             ][..],
         ),
         (
             "max_inflight",
             &["1", "32767"],
             &[
-                ("0", whole("0", "1 to 32767")),
-                ("32768", whole("32768", "1 to 32767")),
-                ("-1", whole("-1", "1 to 32767")),
-                ("1.5", whole("1.5", "1 to 32767")),
+                ("0", range_error("0", "1 to 32767")),
+                ("32768", range_error("32768", "1 to 32767")),
+                ("-1", range_error("-1", "1 to 32767")),
+                ("1.5", range_error("1.5", "1 to 32767")),
             ],
         ),
-        ("receive_maximum", &["1", "65535"], &[("0", whole("0", "1 to 65535"))]),
-        ("max_topic_alias", &["0", "65535"], &[("x", whole("x", "0 to 65535"))]),
-        ("max_client_id_bytes", &["23"], &[("22", whole("22", "23 to 65535"))]),
-        ("max_qos", &["0", "1", "2"], &[("3", whole("3", "0 to 2"))]),
+        (
+            "receive_maximum",
+            &["1", "65535"],
+            &[("0", range_error("0", "1 to 65535"))],
+        ),
+        (
+            "max_topic_alias",
+            &["0", "65535"],
+            &[("x", range_error("x", "0 to 65535"))],
+        ),
+        (
+            "max_client_id_bytes",
+            &["23"],
+            &[("22", range_error("22", "23 to 65535"))],
+        ),
+        (
+            "max_qos",
+            &["0", "1", "2"],
+            &[("3", range_error("3", "0 to 2"))],
+        ),
         (
             "keepalive_multiplier",
             &["1", "1.0", "10"],
             &[
-                ("0.9", "`0.9` is no number from 1 to 10".to_owned()),
-                ("nan", "`nan` is no number from 1 to 10".to_owned()),
+                ("0.9", "`0.9` is not a number from 1 to 10".to_owned()),
+                ("nan", "`nan` is not a number from 1 to 10".to_owned()),
             ],
         ),
         (
             "server_keepalive",
             &["off", "1s", "65535s"],
             &[
-                ("65536s", "65536s is more than 65535s, the most that a client can be told; `off` is allowed as well".to_owned()),
-                ("1500ms", "1500ms is no number of whole seconds; `off` is allowed as well".to_owned()),
+                (
+                    "65536s",
+                    "65536s is more than 65535s, the maximum that MQTT can encode; `off` is also \
+                     accepted"
+                        .to_owned(),
+                ),
+                (
+                    "1500ms",
+                    "1500ms is not a whole number of seconds; `off` is also accepted".to_owned(),
+                ),
             ],
         ),
         (
             "session_expiry_max",
             &["1s", "36500d"],
-            &[("1ms", "1ms is no number of whole seconds".to_owned())],
+            &[("1ms", "1ms is not a whole number of seconds".to_owned())],
         ),
         (
             "response_prefix",
             &["r/", "a b/c"],
-            &[("r/+", "a prefix is the beginning of a topic, of 1 to 1024 bytes and without `+` and `#`; set it to something like \"response/\": the client's id follows it".to_owned())],
+            &[(
+                "r/+",
+                "must be a topic prefix of 1 to 1024 bytes without `+` or `#`; use a value such \
+                 as \"response/\", to which the client ID is appended"
+                    .to_owned(),
+            )],
         ),
         (
             "server_reference",
             &["a b:1883"],
-            &[("", "a reference is a line of 1 to 65535 bytes; name other servers, like \"broker2.example.org:1883\"".to_owned())],
+            &[(
+                "",
+                "must be a single line of 1 to 65535 bytes; list other servers, such as \
+                 \"broker2.example.org:1883\""
+                    .to_owned(),
+            )],
         ),
         (
             "shared_subscription_strategy",
-            &["random", "round_robin", "sticky", "local", "hash_clientid", "hash_topic"],
-            &[("round-robin", "unknown value `round-robin`; did you mean `round_robin`?".to_owned())],
+            &[
+                "random",
+                "round_robin",
+                "sticky",
+                "local",
+                "hash_clientid",
+                "hash_topic",
+            ],
+            &[(
+                "round-robin",
+                "unknown value `round-robin`; did you mean `round_robin`?".to_owned(),
+            )],
         ),
     ] {
-        for text in good {
-            let given = given().set(&format!("mqtt.{key}={text}"));
-            assert!(given.load().is_ok(), "{key}={text}");
+        for text in valid {
+            let fixture = fixture().set(&format!("mqtt.{key}={text}"));
+            assert!(fixture.load().is_ok(), "{key}={text}");
         }
-        for (text, expected) in bad {
-            let (what, hint) = expected.split_once("; ").unwrap_or((expected, ""));
-            let what = format!("mqtt.{key}: {what} (--set mqtt.{key})");
-            let hint = if hint.is_empty() { String::new() } else { format!("; {hint}") };
-            let given = given().set(&format!("mqtt.{key}={text}"));
-            assert_eq!(given.problems(), [what + &hint]);
+        for (text, expected) in invalid {
+            let (message, hint) = expected.split_once("; ").unwrap_or((expected, ""));
+            let message = format!("mqtt.{key}: {message} (--set mqtt.{key})");
+            let hint = if hint.is_empty() {
+                String::new()
+            } else {
+                format!("; {hint}")
+            };
+            let fixture = fixture().set(&format!("mqtt.{key}={text}"));
+            assert_eq!(fixture.problems(), [message + &hint]);
         }
     }
 }
 
 #[test]
-fn values_of_the_wrong_type() {
-    let given = given().file(
+fn values_of_wrong_type_are_rejected() {
+    let fixture = fixture().file(
         "[mqtt]\nmax_inflight = true\nmax_packet_size = 1.5\nretain_available = 1\n\
          session_expiry_max = 60\nkeepalive_multiplier = [1]\n",
     );
-    let mut problems = given.problems();
+    let mut problems = fixture.problems();
     problems.sort();
     assert_eq!(
         problems,
@@ -175,27 +233,27 @@ fn values_of_the_wrong_type() {
 }
 
 #[test]
-fn clients_of_version_3_have_the_most_there_is() {
-    let derived = mqtt(&["session_expiry_max=3d"]);
+fn v3_session_expiry_defaults_to_maximum() {
+    let derived = load_mqtt(&["session_expiry_max=3d"]);
     assert_eq!(derived.session_expiry_v3.to_string(), "3d");
-    let own = mqtt(&["session_expiry_v3=1h"]);
-    assert_eq!(own.session_expiry_v3.to_string(), "1h");
-    let origins = given().load().unwrap().origins;
-    let origin = origins.of("mqtt.session_expiry_v3").to_string();
+    let explicit = load_mqtt(&["session_expiry_v3=1h"]);
+    assert_eq!(explicit.session_expiry_v3.to_string(), "1h");
+    let origins = fixture().load().unwrap().origins;
+    let origin = origins.get("mqtt.session_expiry_v3").to_string();
     assert_eq!(origin, "from mqtt.session_expiry_max");
 }
 
 #[test]
-fn threads() {
+fn threads_accepts_auto_or_a_count() {
     for (text, expected) in [("auto", None), ("0", None), ("3", NonZeroU16::new(3))] {
-        let given = given().set(&format!("broker.threads={text}"));
-        assert_eq!(given.load().unwrap().config.broker.threads, expected);
+        let fixture = fixture().set(&format!("broker.threads={text}"));
+        assert_eq!(fixture.load().unwrap().config.broker.threads, expected);
     }
     assert_eq!(
-        given().set("broker.threads=many").problems(),
+        fixture().set("broker.threads=many").problems(),
         [
-            "broker.threads: `many` is no whole number from 0 to 64 (--set broker.threads); \
-             `auto` takes all of the machine's"
+            "broker.threads: `many` is not an integer from 0 to 64 (--set broker.threads); \
+             `auto` uses one thread per CPU"
         ]
     );
 }

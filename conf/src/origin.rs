@@ -1,22 +1,22 @@
-//! Where a value came from, in words.
+//! Records where each configuration value came from, for error messages and `config show --origin`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-/// `default`, `/etc/quorate.toml:3`, `env QUORATE_NODE__NAME` or
-/// `--set node.name`. It is figment's metadata of a value, and made to be read.
+/// A human-readable source of a value: `default`, `/etc/quorate.toml:3`, `env QUORATE_NODE__NAME`
+/// or `--set node.name`. It passes through figment as the value's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin(Cow<'static, str>);
 
-/// Key, as `node.name`, to the origin of its value.
+/// Maps a key path, such as `node.name`, to the origin of its value.
 #[derive(Clone, Debug, Default)]
 pub struct Origins(BTreeMap<String, Origin>);
 
 impl Origin {
     pub(crate) const DEFAULT: Self = Self(Cow::Borrowed("default"));
-    /// Of an address to advertise that nobody set.
+    /// Origin of `transport.advertise` when it is not set explicitly.
     pub(crate) const NAME_AND_BIND: Self = Self(Cow::Borrowed("from node.name and transport.bind"));
 
     pub(crate) fn file(path: &Path, line: usize) -> Self {
@@ -31,8 +31,8 @@ impl Origin {
         Self(format!("--set {key}").into())
     }
 
-    /// Of a value that nobody set, and that another one gave.
-    pub(crate) fn of_other(key: &str) -> Self {
+    /// Origin of an unset value that is derived from the value of `key`.
+    pub(crate) fn derived_from(key: &str) -> Self {
         Self(format!("from {key}").into())
     }
 
@@ -56,12 +56,12 @@ impl Origins {
         self.0.insert(key, origin);
     }
 
-    pub(crate) fn has(&self, key: &str) -> bool {
+    pub(crate) fn contains(&self, key: &str) -> bool {
         self.0.contains_key(key)
     }
 
-    /// A key without a value has the origin of its absence: the default.
-    pub fn of(&self, key: &str) -> &Origin {
+    /// Returns the origin of `key`, or `default` if it has no value.
+    pub fn get(&self, key: &str) -> &Origin {
         self.0.get(key).unwrap_or(&Origin::DEFAULT)
     }
 }

@@ -1,11 +1,12 @@
-//! Certificates of one's own.
+//! Operator-supplied certificates for the node-to-node transport, and the readability check for
+//! files named in the configuration.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use crate::problem::Problem;
 
-/// Files that exist and can be read; what is in them, the transport checks.
+/// Paths of PEM files. Loading checks only that they are readable; the transport parses them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pki {
     pub ca: PathBuf,
@@ -14,13 +15,13 @@ pub struct Pki {
 }
 
 pub(crate) fn check_readable(path: &Path) -> Result<(), Problem> {
-    let shown = path.display();
+    let display_path = path.display();
     let file = File::open(path);
     match file.and_then(|file| file.metadata()) {
-        Ok(metadata) if metadata.is_dir() => {
-            Err(Problem::new(format!("{shown} is a directory, not a file")))
-        }
+        Ok(metadata) if metadata.is_dir() => Err(Problem::new(format!(
+            "{display_path} is a directory, not a file"
+        ))),
         Ok(_) => Ok(()),
-        Err(error) => Err(Problem::new(format!("cannot read {shown}: {error}"))),
+        Err(error) => Err(Problem::new(format!("cannot read {display_path}: {error}"))),
     }
 }

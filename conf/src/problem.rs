@@ -1,28 +1,28 @@
-//! What is wrong with a configuration, for the person who wrote it.
+//! Configuration errors and warnings, worded for the operator.
 
 use std::error::Error;
 use std::fmt;
 
 use crate::origin::Origin;
 
-/// One thing that is wrong: which key, what about it, where it was set. Shown
-/// in one line; [`Problem::hint`] is a second one.
+/// One error or warning, displayed on one line as `key: message (origin)`. The optional
+/// [`Problem::hint`] is not part of that line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    what: String,
+    message: String,
     hint: Option<String>,
 }
 
-/// Why a configuration was refused: all its problems, never none.
+/// Why a configuration was rejected. Holds all problems found, and at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     problems: Vec<Problem>,
 }
 
 impl Problem {
-    pub(crate) fn new(what: impl Into<String>) -> Self {
+    pub(crate) fn new(message: impl Into<String>) -> Self {
         Self {
-            what: what.into(),
+            message: message.into(),
             hint: None,
         }
     }
@@ -32,21 +32,23 @@ impl Problem {
         self
     }
 
-    pub(crate) fn about(mut self, key: &str) -> Self {
-        self.what = format!("{key}: {}", self.what);
+    /// Prefixes the message with the key that it concerns.
+    pub(crate) fn for_key(mut self, key: &str) -> Self {
+        self.message = format!("{key}: {}", self.message);
         self
     }
 
-    pub(crate) fn from(mut self, origin: &Origin) -> Self {
-        self.what = format!("{} ({origin})", self.what);
+    /// Appends the source of the offending value to the message.
+    pub(crate) fn with_origin(mut self, origin: &Origin) -> Self {
+        self.message = format!("{} ({origin})", self.message);
         self
     }
 
-    pub fn what(&self) -> &str {
-        &self.what
+    pub fn message(&self) -> &str {
+        &self.message
     }
 
-    /// What would mend it, where that is known.
+    /// A suggested fix, if one is known.
     pub fn hint(&self) -> Option<&str> {
         self.hint.as_deref()
     }
@@ -54,13 +56,16 @@ impl Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.what)
+        formatter.write_str(&self.message)
     }
 }
 
 impl ConfigError {
     pub(crate) fn new(problems: Vec<Problem>) -> Self {
-        assert!(!problems.is_empty(), "an error without a problem");
+        assert!(
+            !problems.is_empty(),
+            "a ConfigError needs at least one problem"
+        );
         Self { problems }
     }
 
@@ -70,11 +75,11 @@ impl ConfigError {
 }
 
 impl fmt::Display for ConfigError {
-    /// The problems, a line each, with their hints below them. A program that
-    /// wants its own layout goes through [`ConfigError::problems`].
+    /// Writes one line per problem, each followed by its hint. Use [`ConfigError::problems`] for a
+    /// different layout.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, problem) in self.problems.iter().enumerate() {
-            if at > 0 {
+        for (index, problem) in self.problems.iter().enumerate() {
+            if index > 0 {
                 formatter.write_str("\n")?;
             }
             write!(formatter, "{problem}")?;
@@ -99,15 +104,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_an_error() {
+    fn error_displays_each_problem_and_hint_on_its_own_line() {
         let first = Problem::new("is wrong")
-            .about("node.name")
-            .from(&Origin::DEFAULT)
-            .with_hint("mend it");
+            .for_key("node.name")
+            .with_origin(&Origin::DEFAULT)
+            .with_hint("fix it");
         let error = ConfigError::new(vec![first, Problem::new("more")]);
         assert_eq!(
             error.to_string(),
-            "node.name: is wrong (default)\nhint: mend it\nmore"
+            "node.name: is wrong (default)\n\
+             hint: fix it\n\
+             more"
         );
     }
 }

@@ -1,10 +1,11 @@
-//! Text that must not end up in a log, a listing or an error.
+//! A string wrapper that keeps secrets out of logs, errors and `config show` output.
 
 use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-/// Everything but [`Secret::reveal`] shows [`REDACTED`] in its place.
+/// `Display`, `Debug` and `Serialize` all write [`REDACTED`]; only [`Secret::reveal`] returns the
+/// value.
 #[derive(Clone)]
 pub struct Secret(String);
 
@@ -43,16 +44,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_reveal_reveals() {
+    fn formatting_and_serialising_redact_the_value() {
         let secret = Secret::new("hunter2");
         assert_eq!(secret.reveal(), "hunter2");
-        let shown = [
+        let outputs = [
             secret.to_string(),
             format!("{secret:?}"),
             format!("{:#?}", Some(&secret)),
             toml::Value::try_from(&secret).unwrap().to_string(),
         ];
-        for text in shown {
+        for text in outputs {
             assert!(text.contains(REDACTED), "{text}");
             assert!(!text.contains("hunter2"), "{text}");
         }

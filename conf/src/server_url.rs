@@ -1,4 +1,5 @@
-//! `http://HOST[:PORT]` or `https://HOST[:PORT]`, and nothing behind it.
+//! The URL of an etcd or Kubernetes API server: `http://HOST[:PORT]` or `https://HOST[:PORT]`,
+//! without a path.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,9 +16,9 @@ pub struct ServerUrl {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ServerUrlError {
-    #[error("the address of a server begins with http:// or https://")]
+    #[error("server URL must start with http:// or https://")]
     Scheme,
-    #[error("the address of a server ends with its port; there is a path behind it")]
+    #[error("server URL must not contain a path")]
     Path,
     #[error(transparent)]
     Address(#[from] HostPortError),
@@ -32,18 +33,18 @@ impl FromStr for ServerUrl {
             Some(("https", rest)) => (true, rest),
             _ => return Err(ServerUrlError::Scheme),
         };
-        let place = rest.strip_suffix('/').unwrap_or(rest);
-        if place.contains('/') {
+        let authority = rest.strip_suffix('/').unwrap_or(rest);
+        if authority.contains('/') {
             return Err(ServerUrlError::Path);
         }
-        let has_port = match place.strip_prefix('[') {
-            Some(inside) => inside.contains("]:"),
-            None => place.contains(':'),
+        let has_port = match authority.strip_prefix('[') {
+            Some(bracketed) => bracketed.contains("]:"),
+            None => authority.contains(':'),
         };
         let address = if has_port {
-            place.parse()?
+            authority.parse()?
         } else {
-            format!("{place}:{}", if is_tls { 443 } else { 80 }).parse()?
+            format!("{authority}:{}", if is_tls { 443 } else { 80 }).parse()?
         };
         Ok(Self { is_tls, address })
     }
@@ -61,14 +62,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_one_and_what_is_none() {
-        for (text, shown) in [
+    fn parses_valid_urls_and_rejects_others() {
+        for (text, displayed) in [
             ("http://127.0.0.1:2379", "http://127.0.0.1:2379"),
             ("https://etcd.example/", "https://etcd.example:443"),
             ("http://[::1]", "http://[::1]:80"),
             ("https://[::1]:2379", "https://[::1]:2379"),
         ] {
-            assert_eq!(text.parse::<ServerUrl>().unwrap().to_string(), shown);
+            assert_eq!(text.parse::<ServerUrl>().unwrap().to_string(), displayed);
         }
         for (text, error) in [
             ("127.0.0.1:2379", ServerUrlError::Scheme),

@@ -1,4 +1,7 @@
-//! One value for one key by one layer.
+//! The contents of a configuration layer (defaults, file, environment or flags) before merging.
+//!
+//! Values are checked against the TOML type that the schema expects and stored as strings; the
+//! `reader` module parses them after the merge.
 
 use std::collections::BTreeMap;
 
@@ -11,37 +14,39 @@ use crate::origin::Origin;
 use crate::problem::Problem;
 use crate::schema::{self, Key, ValueType};
 
-/// figment remembers where a value came from by its provider. Each setting is
-/// a provider of its own, so that each has its own line, variable or flag.
+/// One value assigned to one key by one layer.
+///
+/// figment tracks origins per provider, so each setting is its own provider and keeps its own line,
+/// variable or flag.
 #[derive(Clone, Debug)]
 pub(crate) struct Setting {
-    /// As `node.name`.
+    /// Dotted path, such as `node.name`.
     key: String,
-    /// Of a key that is a table.
+    /// Name of the entry, if the key is a table such as `transport.dial`.
     entry: Option<String>,
     value: Value,
     origin: Origin,
 }
 
-/// What one layer holds, and what is wrong with it.
+/// The settings of one or more layers, and the problems found while reading them.
 #[derive(Debug, Default)]
 pub(crate) struct Layer {
     pub(crate) settings: Vec<Setting>,
-    /// The sections that the user gave a name, and where that was first: an
-    /// empty one counts as well.
-    pub(crate) named: BTreeMap<String, Origin>,
+    /// Sections with a user-chosen name (listeners), including empty ones, and where each was first
+    /// mentioned.
+    pub(crate) named_sections: BTreeMap<String, Origin>,
     pub(crate) problems: Vec<Problem>,
     pub(crate) warnings: Vec<Problem>,
 }
 
 impl Setting {
-    /// The text it holds, if it is for this key.
-    pub(crate) fn text_of(&self, key: &str) -> Option<&str> {
+    /// Returns the value if this setting assigns a string to `key`.
+    pub(crate) fn string_for(&self, key: &str) -> Option<&str> {
         let is_for_key = self.entry.is_none() && self.key == key;
         is_for_key.then(|| self.value.as_str()).flatten()
     }
 
-    /// The path as it is written in a file.
+    /// The full dotted path, as written in a TOML file.
     pub(crate) fn path(&self) -> String {
         match &self.entry {
             Some(entry) => entry_path(&self.key, entry),
@@ -57,49 +62,51 @@ impl Setting {
 impl Layer {
     pub(crate) fn append(&mut self, later: Self) {
         self.settings.extend(later.settings);
-        for (section, origin) in later.named {
-            self.named.entry(section).or_insert(origin);
+        for (section, origin) in later.named_sections {
+            self.named_sections.entry(section).or_insert(origin);
         }
         self.problems.extend(later.problems);
         self.warnings.extend(later.warnings);
     }
 
-    /// There is a section at `path`.
-    pub(crate) fn name(&mut self, path: &[&str], origin: Origin) {
+    /// Records that the section at `path` was mentioned, if it has a user-chosen name.
+    pub(crate) fn record_section(&mut self, path: &[&str], origin: Origin) {
         if schema::section(path).is_some_and(schema::Section::is_named) {
-            self.named.entry(path.join(".")).or_insert(origin);
+            self.named_sections.entry(path.join(".")).or_insert(origin);
         }
     }
 
-    /// `at` is where the key stands in the text of the layer, and `origin`
-    /// names a place there. The entries of a table have places of their own.
+    /// Assigns `value` to the key at `path`, or records a problem if it has the wrong type.
+    ///
+    /// `offset` is the key's byte position in the layer's source, and `origin_at` maps such a
+    /// position to an origin. Each entry of a table gets its own origin.
     pub(crate) fn set(
         &mut self,
         path: &[&str],
         key: &Key,
         value: &DeValue<'_>,
-        at: usize,
-        origin: &dyn Fn(usize) -> Origin,
+        offset: usize,
+        origin_at: &dyn Fn(usize) -> Origin,
     ) {
         if let Some((_, section)) = path.split_last() {
-            self.name(section, origin(at));
+            self.record_section(section, origin_at(offset));
         }
         let path = path.join(".");
-        if let (ValueType::Table, DeValue::Table(table)) = (key.shape, value) {
+        if let (ValueType::Table, DeValue::Table(table)) = (key.value_type, value) {
             for (entry, value) in table {
-                let origin = origin(entry.span().start);
+                let origin = origin_at(entry.span().start);
                 self.set_entry(&path, entry.get_ref(), value.get_ref(), origin);
             }
             return;
         }
-        let origin = origin(at);
-        match shaped(key.shape, value) {
+        let origin = origin_at(offset);
+        match stringify(key.value_type, value) {
             Ok(value) => self.push(path, None, value, origin),
-            Err(found) => self.refuse(&path, key.shape, found, &origin),
+            Err(found) => self.report_type_mismatch(&path, key.value_type, found, &origin),
         }
     }
 
-    /// One entry of a key that is a table.
+    /// Assigns one entry of a table-valued key.
     pub(crate) fn set_entry(
         &mut self,
         key: &str,
@@ -116,7 +123,12 @@ impl Layer {
                     origin,
                 );
             }
-            None => self.refuse(&entry_path(key, entry), ValueType::Text, value, &origin),
+            None => self.report_type_mismatch(
+                &entry_path(key, entry),
+                ValueType::String,
+                value,
+                &origin,
+            ),
         }
     }
 
@@ -129,76 +141,82 @@ impl Layer {
         });
     }
 
-    fn refuse(&mut self, path: &str, expected: ValueType, found: &DeValue<'_>, origin: &Origin) {
-        let what = format!(
+    fn report_type_mismatch(
+        &mut self,
+        path: &str,
+        expected: ValueType,
+        found: &DeValue<'_>,
+        origin: &Origin,
+    ) {
+        let message = format!(
             "expected {}, found {}",
-            expected.described(),
+            expected.description(),
             found.type_str()
         );
         self.problems
-            .push(Problem::new(what).about(path).from(origin));
+            .push(Problem::new(message).for_key(path).with_origin(origin));
     }
 }
 
-/// The texts of a value, which the reader parses; or the part of it that has
-/// the wrong type.
-fn shaped<'a>(shape: ValueType, value: &'a DeValue<'a>) -> Result<Value, &'a DeValue<'a>> {
-    match (shape, value) {
-        (ValueType::List, DeValue::String(text)) => Ok(Value::from(items(text))),
-        (ValueType::List, DeValue::Array(array)) => array
+/// Converts a value to a string or list of strings. On a type mismatch, returns the offending value
+/// or array element.
+fn stringify<'a>(value_type: ValueType, value: &'a DeValue<'a>) -> Result<Value, &'a DeValue<'a>> {
+    match (value_type, value) {
+        (ValueType::StringList, DeValue::String(text)) => Ok(Value::from(split_list(text))),
+        (ValueType::StringList, DeValue::Array(array)) => array
             .iter()
             .map(|item| item.get_ref().as_str().ok_or(item.get_ref()))
             .collect::<Result<Vec<_>, _>>()
             .map(Value::from),
-        (ValueType::Numbers, DeValue::String(text)) => Ok(Value::from(items(text))),
-        (ValueType::Numbers, DeValue::Array(array)) => array
+        (ValueType::NumberList, DeValue::String(text)) => Ok(Value::from(split_list(text))),
+        (ValueType::NumberList, DeValue::Array(array)) => array
             .iter()
             .map(|item| match item.get_ref() {
-                DeValue::Integer(number) => Ok(digits(number)),
+                DeValue::Integer(number) => Ok(to_decimal(number)),
                 other => Err(other),
             })
             .collect::<Result<Vec<_>, _>>()
             .map(Value::from),
-        (ValueType::List | ValueType::Numbers | ValueType::Table, _) => Err(value),
+        (ValueType::StringList | ValueType::NumberList | ValueType::Table, _) => Err(value),
         (_, DeValue::String(text)) => Ok(Value::from(text.as_ref())),
         (ValueType::Number | ValueType::Size, DeValue::Integer(number)) => {
-            Ok(Value::from(digits(number)))
+            Ok(Value::from(to_decimal(number)))
         }
         (ValueType::Number, DeValue::Float(number)) => Ok(Value::from(number.as_str())),
-        (ValueType::Switch, DeValue::Boolean(on)) => Ok(Value::from(on.to_string())),
+        (ValueType::Bool, DeValue::Boolean(flag)) => Ok(Value::from(flag.to_string())),
         _ => Err(value),
     }
 }
 
-/// In tens, however it was written.
-fn digits(number: &DeInteger<'_>) -> String {
+/// Formats a TOML integer in decimal, whatever radix it was written in.
+fn to_decimal(number: &DeInteger<'_>) -> String {
     i128::from_str_radix(number.as_str(), number.radix())
         .map_or_else(|_| number.to_string(), |number| number.to_string())
 }
 
-/// How the entry of a table is written, in a file as in `--set`.
+/// The path of a table entry, quoted as in a TOML file or a `--set` flag.
 pub(crate) fn entry_path(key: &str, entry: &str) -> String {
     format!("{key}.{}", toml::Value::from(entry))
 }
 
-fn items(text: &str) -> Vec<&str> {
+fn split_list(text: &str) -> Vec<&str> {
     let items = text.split(',').map(str::trim);
     items.filter(|item| !item.is_empty()).collect()
 }
 
-/// A value as the environment and flags carry it: TOML if it is TOML of the
-/// right type, else the text itself. So `QUORATE_NODE__COOKIE=0123` keeps its
-/// zero, and an address needs no quotes inside those of the shell.
-pub(crate) fn lenient(shape: ValueType, text: &str) -> DeValue<'_> {
+/// Parses the value of an environment variable or flag: as TOML if that gives a string or the
+/// expected type, otherwise as a literal string. So `QUORATE_NODE__COOKIE=0123` keeps its leading
+/// zero, and addresses need no nested quotes in a shell.
+pub(crate) fn parse_lenient(value_type: ValueType, text: &str) -> DeValue<'_> {
     let parsed = DeValue::parse(text).ok().map(Spanned::into_inner);
     let parsed = parsed.filter(|value| {
         value.is_str()
-            || match shape {
-                ValueType::Text => false,
+            || match value_type {
+                ValueType::String => false,
                 ValueType::Number => value.is_integer() || value.is_float(),
                 ValueType::Size => value.is_integer(),
-                ValueType::Switch => value.is_bool(),
-                ValueType::List | ValueType::Numbers => value.is_array(),
+                ValueType::Bool => value.is_bool(),
+                ValueType::StringList | ValueType::NumberList => value.is_array(),
                 ValueType::Table => value.is_table(),
             }
     });
@@ -206,14 +224,14 @@ pub(crate) fn lenient(shape: ValueType, text: &str) -> DeValue<'_> {
 }
 
 impl ValueType {
-    fn described(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
-            Self::Text => "a string",
+            Self::String => "a string",
             Self::Number => "a number",
             Self::Size => "a size like \"1MB\"",
-            Self::Switch => "true or false",
-            Self::List => "an array of strings",
-            Self::Numbers => "an array of numbers",
+            Self::Bool => "true or false",
+            Self::StringList => "an array of strings",
+            Self::NumberList => "an array of numbers",
             Self::Table => "a table of strings, like { \"core2@10.0.0.2\" = \"10.0.0.9:4370\" }",
         }
     }

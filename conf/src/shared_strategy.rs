@@ -1,16 +1,17 @@
-//! Who of a group gets a message.
+//! Load-balancing strategies for MQTT shared subscriptions (`mqtt.shared_subscription_strategy`).
 
-/// How the members of a shared subscription take turns.
+/// Selects the member of a shared subscription group that receives a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SharedStrategy {
     Random,
     RoundRobin,
-    /// The same member as last time, for as long as it is there.
+    /// The same member as last time, for as long as it is available.
     Sticky,
-    /// Members on the node that the message came in at, before all others.
+    /// Prefers members on the node that received the message.
     Local,
-    /// By the client id of the publisher.
+    /// By hash of the publisher's client ID.
     HashClientid,
+    /// By hash of the message's topic.
     HashTopic,
 }
 

@@ -1,4 +1,5 @@
-//! A configuration as the TOML that would yield it.
+//! Renders the effective configuration as TOML for `quorate config show`. Apart from redacted
+//! secrets, loading the output gives the same configuration.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -13,25 +14,25 @@ use crate::mqtt_config::MqttConfig;
 use crate::origin::Origins;
 use crate::setting::entry_path;
 
-/// With `origins`, each line ends in a comment that names where its value
-/// came from. What is not set has no line.
+/// Renders `config`, omitting optional keys that are unset. With `origins`, each line ends in a
+/// comment that says where its value came from.
 pub(crate) fn show(config: &Config, origins: Option<&Origins>) -> String {
     let mut text = String::new();
-    let mut shown = "";
+    let mut current_section = "";
     for Line {
         section,
         name,
         value,
-    } in &lines(config)
+    } in &collect_lines(config)
     {
-        if section != shown {
-            text += if shown.is_empty() { "" } else { "\n" };
+        if section != current_section {
+            text += if current_section.is_empty() { "" } else { "\n" };
             text += &format!("[{section}]\n");
-            shown = section;
+            current_section = section;
         }
         text += &format!("{name} = {value}");
         if let Some(origins) = origins {
-            text += &format!("  # {}", origins.of(&format!("{section}.{name}")));
+            text += &format!("  # {}", origins.get(&format!("{section}.{name}")));
         }
         text.push('\n');
     }
@@ -44,7 +45,7 @@ struct Line {
     value: Value,
 }
 
-/// Section by section.
+/// Collects `key = value` lines, assigning each to the most recently started section.
 #[derive(Default)]
 struct Lines {
     section: String,
@@ -52,7 +53,7 @@ struct Lines {
 }
 
 impl Lines {
-    fn section(&mut self, path: impl Into<String>) {
+    fn start_section(&mut self, path: impl Into<String>) {
         self.section = path.into();
     }
 
@@ -64,223 +65,222 @@ impl Lines {
         });
     }
 
-    fn text(&mut self, name: &str, value: impl Display) {
+    fn add_string(&mut self, name: &str, value: impl Display) {
         self.add(name, value.to_string());
     }
 
-    fn optional(&mut self, name: &str, value: Option<impl Display>) {
+    fn add_optional(&mut self, name: &str, value: Option<impl Display>) {
         if let Some(value) = value {
-            self.text(name, value);
+            self.add_string(name, value);
         }
     }
 
-    fn text_or_off(&mut self, name: &str, value: Option<impl Display>) {
+    fn add_string_or_off(&mut self, name: &str, value: Option<impl Display>) {
         match value {
-            Some(value) => self.text(name, value),
-            None => self.text(name, "off"),
+            Some(value) => self.add_string(name, value),
+            None => self.add_string(name, "off"),
         }
     }
 
-    fn list(&mut self, name: &str, values: &[impl Display]) {
+    fn add_list(&mut self, name: &str, values: &[impl Display]) {
         if !values.is_empty() {
             let values = values.iter().map(ToString::to_string);
             self.add(name, values.collect::<Vec<_>>());
         }
     }
 
-    fn number_or(&mut self, name: &str, value: Option<impl Into<u32>>, none: &str) {
+    fn add_number_or(&mut self, name: &str, value: Option<impl Into<u32>>, fallback: &str) {
         match value {
             Some(value) => self.add(name, value.into()),
-            None => self.text(name, none),
+            None => self.add_string(name, fallback),
         }
     }
 }
 
-fn lines(config: &Config) -> Vec<Line> {
+fn collect_lines(config: &Config) -> Vec<Line> {
     let mut lines = Lines::default();
-    node(&mut lines, config);
-    transport(&mut lines, config);
-    lines.section("broker");
-    lines.number_or("threads", config.broker.threads.map(u16::from), "auto");
-    for one in &config.listeners.enabled {
-        listener(&mut lines, one);
+    add_node_and_cluster(&mut lines, config);
+    add_transport(&mut lines, config);
+    lines.start_section("broker");
+    lines.add_number_or("threads", config.broker.threads.map(u16::from), "auto");
+    for enabled in &config.listeners.enabled {
+        add_listener(&mut lines, enabled);
     }
     for id in &config.listeners.disabled {
-        lines.section(id.section());
+        lines.start_section(id.section());
         lines.add("enabled", false);
     }
-    mqtt(&mut lines, &config.mqtt);
-    lines.section("subscribe");
-    lines.text("visibility_wait", config.subscribe.visibility_wait);
-    lines.section("sessions");
-    lines.text("max_log_bytes", config.sessions.max_log_bytes);
-    lines.text_or_off("max_message_age", config.sessions.max_message_age);
-    let most = config.sessions.max_backlog_messages;
-    lines.number_or("max_backlog_messages", most, "off");
-    lines.text_or_off("max_backlog_bytes", config.sessions.max_backlog_bytes);
-    lines.text("min_free_disk", config.sessions.min_free_disk);
-    lines.section("auth");
+    add_mqtt(&mut lines, &config.mqtt);
+    lines.start_section("subscribe");
+    lines.add_string("visibility_wait", config.subscribe.visibility_wait);
+    lines.start_section("sessions");
+    lines.add_string("max_log_bytes", config.sessions.max_log_bytes);
+    lines.add_string_or_off("max_message_age", config.sessions.max_message_age);
+    let max_messages = config.sessions.max_backlog_messages;
+    lines.add_number_or("max_backlog_messages", max_messages, "off");
+    lines.add_string_or_off("max_backlog_bytes", config.sessions.max_backlog_bytes);
+    lines.add_string("min_free_disk", config.sessions.min_free_disk);
+    lines.start_section("auth");
     lines.add("allow_anonymous", config.auth.allow_anonymous);
     let users = config.auth.scram_users.as_ref();
-    lines.optional("scram_users", users.map(|path| path.display()));
-    lines.section("admin");
-    lines.text("bind", config.admin.bind);
-    lines.section("log");
-    lines.text("level", &config.log.level);
-    lines.text("format", config.log.format.as_str());
+    lines.add_optional("scram_users", users.map(|path| path.display()));
+    lines.start_section("admin");
+    lines.add_string("bind", config.admin.bind);
+    lines.start_section("log");
+    lines.add_string("level", &config.log.level);
+    lines.add_string("format", config.log.format.as_str());
     lines.lines
 }
 
-fn node(lines: &mut Lines, config: &Config) {
+fn add_node_and_cluster(lines: &mut Lines, config: &Config) {
     let node = &config.node;
-    lines.section("node");
-    lines.text("name", &node.name);
-    lines.add("roles", roles(node.roles));
-    lines.text("data_dir", node.data_dir.display());
-    lines.optional("cookie", node.cookie.as_ref());
-    lines.optional("token", node.token.as_ref());
-    lines.section("cluster");
-    lines.text("name", &config.cluster.name);
+    lines.start_section("node");
+    lines.add_string("name", &node.name);
+    lines.add("roles", role_names(node.roles));
+    lines.add_string("data_dir", node.data_dir.display());
+    lines.add_optional("cookie", node.cookie.as_ref());
+    lines.add_optional("token", node.token.as_ref());
+    lines.start_section("cluster");
+    lines.add_string("name", &config.cluster.name);
     let strategy = config.cluster.discovery.strategy().as_str();
-    lines.text("discovery_strategy", strategy);
+    lines.add_string("discovery_strategy", strategy);
     if let Some(expect) = config.cluster.bootstrap_expect {
         lines.add("bootstrap_expect", u32::from(expect));
     }
-    lines.text_or_off("autoclean", config.cluster.autoclean);
-    lines.text_or_off("autoclean_cores", config.cluster.autoclean_cores);
-    lines.text("isolation", config.cluster.isolation.as_str());
-    lines.text("isolation_grace", config.cluster.isolation_grace);
-    lines.text("timing", config.cluster.timing.as_str());
-    discovery(lines, &config.cluster.discovery);
+    lines.add_string_or_off("autoclean", config.cluster.autoclean);
+    lines.add_string_or_off("autoclean_cores", config.cluster.autoclean_cores);
+    lines.add_string("isolation", config.cluster.isolation.as_str());
+    lines.add_string("isolation_grace", config.cluster.isolation_grace);
+    lines.add_string("timing", config.cluster.timing.as_str());
+    add_discovery(lines, &config.cluster.discovery);
 }
 
-/// That which is in use.
-fn discovery(lines: &mut Lines, discovery: &Discovery) {
+/// Adds the section of the selected discovery strategy only.
+fn add_discovery(lines: &mut Lines, discovery: &Discovery) {
     match discovery {
         Discovery::Manual => {}
         Discovery::Static { seeds } => {
-            lines.section("cluster.static");
-            lines.list("seeds", seeds);
+            lines.start_section("cluster.static");
+            lines.add_list("seeds", seeds);
         }
         Discovery::Dns(dns) => {
-            lines.section("cluster.dns");
-            lines.text("name", &dns.name);
-            lines.text("record_type", dns.record_type.as_str());
+            lines.start_section("cluster.dns");
+            lines.add_string("name", &dns.name);
+            lines.add_string("record_type", dns.record_type.as_str());
             lines.add("port", u32::from(dns.port));
-            lines.list("servers", &dns.servers);
+            lines.add_list("servers", &dns.servers);
         }
         Discovery::Mcast(mcast) => {
-            lines.section("cluster.mcast");
-            lines.text("addr", mcast.group);
+            lines.start_section("cluster.mcast");
+            lines.add_string("addr", mcast.group);
             let ports = mcast.ports.iter().map(|port| i64::from(*port));
             lines.add("ports", ports.collect::<Vec<_>>());
-            lines.text("iface", mcast.interface);
+            lines.add_string("iface", mcast.interface);
             lines.add("ttl", u32::from(mcast.ttl));
-            lines.add("loop", mcast.loops);
+            lines.add("loop", mcast.loopback);
         }
         Discovery::Etcd(etcd) => {
-            lines.section("cluster.etcd");
-            lines.list("server", &etcd.servers);
-            lines.text("prefix", &etcd.prefix);
-            lines.text("node_ttl", etcd.node_ttl);
-            lines.optional("user", etcd.user.as_ref());
-            lines.optional("password", etcd.password.as_ref());
-            lines.optional("ca", etcd.ca.as_ref().map(|path| path.display()));
-            lines.optional("cert", etcd.cert.as_ref().map(|path| path.display()));
-            lines.optional("key", etcd.key.as_ref().map(|path| path.display()));
+            lines.start_section("cluster.etcd");
+            lines.add_list("server", &etcd.servers);
+            lines.add_string("prefix", &etcd.prefix);
+            lines.add_string("node_ttl", etcd.node_ttl);
+            lines.add_optional("user", etcd.user.as_ref());
+            lines.add_optional("password", etcd.password.as_ref());
+            lines.add_optional("ca", etcd.ca.as_ref().map(|path| path.display()));
+            lines.add_optional("cert", etcd.cert.as_ref().map(|path| path.display()));
+            lines.add_optional("key", etcd.key.as_ref().map(|path| path.display()));
         }
         Discovery::K8s(k8s) => {
-            lines.section("cluster.k8s");
-            lines.text("apiserver", &k8s.apiserver);
-            lines.text("service_name", &k8s.service_name);
-            lines.text("namespace", &k8s.namespace);
-            lines.text("address_type", k8s.address_type.as_str());
-            lines.text("suffix", &k8s.suffix);
-            lines.text("ca", k8s.ca.display());
-            lines.text("token", k8s.token.display());
+            lines.start_section("cluster.k8s");
+            lines.add_string("apiserver", &k8s.apiserver);
+            lines.add_string("service_name", &k8s.service_name);
+            lines.add_string("namespace", &k8s.namespace);
+            lines.add_string("address_type", k8s.address_type.as_str());
+            lines.add_string("suffix", &k8s.suffix);
+            lines.add_string("ca", k8s.ca.display());
+            lines.add_string("token", k8s.token.display());
         }
     }
 }
 
-/// The entries of a table as dotted keys, so that each has a line and an
-/// origin.
-fn transport(lines: &mut Lines, config: &Config) {
+/// Writes `dial` entries as dotted keys, so that each has its own line and origin.
+fn add_transport(lines: &mut Lines, config: &Config) {
     let transport = &config.transport;
-    lines.section("transport");
-    lines.text("bind", transport.bind);
-    lines.text("advertise", &transport.advertise);
+    lines.start_section("transport");
+    lines.add_string("bind", transport.bind);
+    lines.add_string("advertise", &transport.advertise);
     if let Some(pki) = &transport.pki {
-        lines.text("ca", pki.ca.display());
-        lines.text("cert", pki.cert.display());
-        lines.text("key", pki.key.display());
+        lines.add_string("ca", pki.ca.display());
+        lines.add_string("cert", pki.cert.display());
+        lines.add_string("key", pki.key.display());
     }
     for (name, target) in &transport.dial {
-        lines.text(&entry_path("dial", name.as_str()), target);
+        lines.add_string(&entry_path("dial", name.as_str()), target);
     }
 }
 
-fn listener(lines: &mut Lines, listener: &ListenerConfig) {
-    lines.section(listener.id.section());
-    lines.text("bind", listener.bind);
+fn add_listener(lines: &mut Lines, listener: &ListenerConfig) {
+    lines.start_section(listener.id.section());
+    lines.add_string("bind", listener.bind);
     lines.add("enabled", true);
     lines.add("max_connections", listener.max_connections.get());
-    lines.number_or("max_connect_rate", listener.max_connect_rate, "off");
-    lines.text("first_packet_timeout", listener.first_packet_timeout);
-    lines.text_or_off("max_bytes_rate", listener.max_bytes_rate);
-    lines.number_or("max_messages_rate", listener.max_messages_rate, "off");
-    if let ListenerTransport::Stream { proxy_protocol, .. } = listener.carrier {
+    lines.add_number_or("max_connect_rate", listener.max_connect_rate, "off");
+    lines.add_string("first_packet_timeout", listener.first_packet_timeout);
+    lines.add_string_or_off("max_bytes_rate", listener.max_bytes_rate);
+    lines.add_number_or("max_messages_rate", listener.max_messages_rate, "off");
+    if let ListenerTransport::Stream { proxy_protocol, .. } = listener.transport {
         lines.add("proxy_protocol", proxy_protocol);
     }
     if let Some(tls) = listener.tls() {
-        lines.text("cert", tls.cert.display());
-        lines.text("key", tls.key.display());
-        let clients = &tls.client_certificates;
-        lines.optional("client_ca", clients.ca().map(Path::display));
-        lines.text("verify", clients.as_str());
-        if matches!(listener.carrier, ListenerTransport::Stream { .. }) {
-            lines.text("min_tls_version", tls.min_version.as_str());
+        lines.add_string("cert", tls.cert.display());
+        lines.add_string("key", tls.key.display());
+        let client_certificates = &tls.client_certificates;
+        lines.add_optional("client_ca", client_certificates.ca().map(Path::display));
+        lines.add_string("verify", client_certificates.as_str());
+        if matches!(listener.transport, ListenerTransport::Stream { .. }) {
+            lines.add_string("min_tls_version", tls.min_version.as_str());
         }
     }
     if let Some(websocket) = listener.websocket() {
-        lines.text("path", &websocket.path);
-        lines.text("max_message_size", websocket.max_message_size);
+        lines.add_string("path", &websocket.path);
+        lines.add_string("max_message_size", websocket.max_message_size);
     }
 }
 
-fn mqtt(lines: &mut Lines, mqtt: &MqttConfig) {
-    lines.section("mqtt");
-    lines.text("max_packet_size", mqtt.max_packet_size);
-    lines.text("max_partial_packet_bytes", mqtt.max_partial_packet_bytes);
+fn add_mqtt(lines: &mut Lines, mqtt: &MqttConfig) {
+    lines.start_section("mqtt");
+    lines.add_string("max_packet_size", mqtt.max_packet_size);
+    lines.add_string("max_partial_packet_bytes", mqtt.max_partial_packet_bytes);
     lines.add("max_sessions", mqtt.max_sessions);
     lines.add("max_inflight", u32::from(mqtt.max_inflight));
     lines.add("receive_maximum", u32::from(mqtt.receive_maximum));
-    lines.text("max_queue_bytes", mqtt.max_queue_bytes);
+    lines.add_string("max_queue_bytes", mqtt.max_queue_bytes);
     lines.add("max_queue_messages", mqtt.max_queue_messages);
     lines.add("keep_qos_0", mqtt.keep_qos_0);
-    lines.text("session_expiry_max", mqtt.session_expiry_max);
-    lines.text("session_expiry_v3", mqtt.session_expiry_v3);
+    lines.add_string("session_expiry_max", mqtt.session_expiry_max);
+    lines.add_string("session_expiry_v3", mqtt.session_expiry_v3);
     lines.add("keepalive_multiplier", mqtt.keepalive_multiplier);
     let keepalive = mqtt.server_keepalive.map(|seconds| format!("{seconds}s"));
-    lines.text_or_off("server_keepalive", keepalive);
+    lines.add_string_or_off("server_keepalive", keepalive);
     lines.add("max_client_id_bytes", u32::from(mqtt.max_client_id_bytes));
     lines.add("max_topic_levels", u32::from(mqtt.max_topic_levels));
     lines.add("max_topic_alias", u32::from(mqtt.max_topic_alias));
     lines.add("max_subscriptions", mqtt.max_subscriptions);
-    lines.text("max_subscription_bytes", mqtt.max_subscription_bytes);
+    lines.add_string("max_subscription_bytes", mqtt.max_subscription_bytes);
     lines.add("max_retained_messages", mqtt.max_retained_messages);
-    lines.text("max_retained_bytes", mqtt.max_retained_bytes);
-    lines.text("drain_timeout", mqtt.drain_timeout);
+    lines.add_string("max_retained_bytes", mqtt.max_retained_bytes);
+    lines.add_string("drain_timeout", mqtt.drain_timeout);
     lines.add("max_qos", u32::from(mqtt.max_qos));
     lines.add("retain_available", mqtt.retain_available);
     lines.add("wildcard_subscription", mqtt.wildcard_subscription);
     lines.add("shared_subscription", mqtt.shared_subscription);
     let strategy = mqtt.shared_subscription_strategy.as_str();
-    lines.text("shared_subscription_strategy", strategy);
-    lines.optional("response_prefix", mqtt.response_prefix.as_ref());
-    lines.optional("server_reference", mqtt.server_reference.as_ref());
+    lines.add_string("shared_subscription_strategy", strategy);
+    lines.add_optional("response_prefix", mqtt.response_prefix.as_ref());
+    lines.add_optional("server_reference", mqtt.server_reference.as_ref());
 }
 
-fn roles(roles: Roles) -> Value {
+fn role_names(roles: Roles) -> Value {
     let names = match roles {
         Roles::Core => vec!["core"],
         Roles::Replicant => vec!["replicant"],

@@ -1,4 +1,6 @@
-use crate::given::given;
+//! Tests for rendering the effective configuration as TOML (`quorate config show`).
+
+use crate::fixture::fixture;
 
 const FILE: &str = "\
 [node]
@@ -16,8 +18,8 @@ server_keepalive = \"1m\"
 ";
 
 #[test]
-fn every_line_names_its_origin() {
-    let given = given()
+fn every_line_shows_its_origin() {
+    let fixture = fixture()
         .touch("cert")
         .touch("key")
         .file(FILE)
@@ -28,11 +30,11 @@ fn every_line_names_its_origin() {
         .env("QUORATE_LISTENERS__TLS__A__MAX_CONNECT_RATE", "500")
         .set_in_dir("listeners.tls.a.cert=DIR/cert")
         .set_in_dir("listeners.tls.a.key=DIR/key");
-    let path = given.path().display().to_string();
-    let folder = given.in_dir("").display().to_string();
-    let shown = given.load().unwrap().show(true);
-    let shown = shown.replace(&path, "FILE").replace(&folder, "DIR/");
-    assert_eq!(shown, EXPECTED);
+    let path = fixture.config_path().display().to_string();
+    let dir = fixture.path_in_dir("").display().to_string();
+    let output = fixture.load().unwrap().show(true);
+    let output = output.replace(&path, "FILE").replace(&dir, "DIR/");
+    assert_eq!(output, EXPECTED);
 }
 
 const EXPECTED: &str = r#"[node]
@@ -137,12 +139,12 @@ format = "text"  # default
 "#;
 
 #[test]
-fn what_is_shown_loads_as_the_same() {
+fn output_loads_as_the_same_configuration() {
     let files = ["ca", "cert", "key", "users"];
-    let given = files
+    let fixture = files
         .into_iter()
-        .fold(given(), |given, name| given.touch(name));
-    let mut first = given
+        .fold(fixture(), |fixture, name| fixture.touch(name));
+    let mut original = fixture
         .set("node.data_dir=C:\\odd \"path\" # é")
         .set("transport.dial.\"a@::1\"=[::1]:9")
         .set("listeners.tcp.default.enabled=false")
@@ -159,17 +161,17 @@ fn what_is_shown_loads_as_the_same() {
         .set("auth.allow_anonymous=false")
         .set_in_dir("auth.scram_users=DIR/users");
     for file in ["ca", "cert", "key"] {
-        first = first.set_in_dir(&format!("transport.{file}=DIR/{file}"));
+        original = original.set_in_dir(&format!("transport.{file}=DIR/{file}"));
     }
     for kind in ["tls", "wss", "quic"] {
         let section = format!("listeners.{kind}.a");
-        first = first
+        original = original
             .set_in_dir(&format!("{section}.cert=DIR/cert"))
             .set_in_dir(&format!("{section}.key=DIR/key"))
             .set_in_dir(&format!("{section}.client_ca=DIR/ca"));
     }
-    let shown = first.load().unwrap().show(false);
-    let again = crate::given::given().file(&shown).load().unwrap();
-    assert_eq!(again.show(false), shown);
-    assert!(!shown.contains('#') || shown.contains("# é"));
+    let output = original.load().unwrap().show(false);
+    let reloaded = crate::fixture::fixture().file(&output).load().unwrap();
+    assert_eq!(reloaded.show(false), output);
+    assert!(!output.contains('#') || output.contains("# é"));
 }

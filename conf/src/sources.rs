@@ -1,15 +1,15 @@
-//! What a configuration is read from.
+//! The inputs from which a configuration is loaded.
 
 use std::path::PathBuf;
 
-/// Nothing of the process is read behind the caller's back.
+/// Supplied by the caller: this crate never reads the process's environment or arguments itself.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
-    /// `-c FILE`.
+    /// The configuration file, from `-c FILE`.
     pub file: Option<PathBuf>,
-    /// The environment. `std::env::vars` panics on a variable that is no
-    /// UTF-8; a caller leaves such variables out.
+    /// Environment variables. Callers should skip those that are not UTF-8, on which
+    /// `std::env::vars` panics.
     pub env: Vec<(String, String)>,
-    /// `--set key=value`, in their order.
-    pub sets: Vec<String>,
+    /// The `key=value` arguments of the `--set` flags, in command-line order.
+    pub overrides: Vec<String>,
 }

@@ -1,104 +1,108 @@
-//! What is said about keys and variables that nobody knows.
+//! Builds errors, with "did you mean" hints, for unknown configuration keys, sections and
+//! environment variables.
 
 use crate::listener_id::{ListenerName, ListenerNameError};
-use crate::nearest::{listed, nearest};
 use crate::origin::Origin;
 use crate::problem::Problem;
-use crate::schema::{self, Place, SECTIONS, VARIABLE_PREFIX, below};
+use crate::schema::{self, PathKind, SECTIONS, VARIABLE_PREFIX, children};
+use crate::suggest::{closest_match, comma_separated};
 
-/// The command line reads these itself.
-pub(crate) const VARIABLES_OF_COMMANDS: [&str; 2] = ["QUORATE_ADMIN", "QUORATE_TOKEN"];
+/// Variables that belong to the CLI and are not configuration keys.
+pub(crate) const CLI_VARIABLES: [&str; 2] = ["QUORATE_ADMIN", "QUORATE_TOKEN"];
 
-/// What a user might name a section, where one has to be shown.
-const SOME_NAME: &str = "default";
+/// Listener name used in hints when the user did not give one.
+const EXAMPLE_NAME: &str = "default";
 
-/// `path` leads nowhere; its parts are as they were written.
-pub(crate) fn unknown(path: &[&str], origin: &Origin) -> Problem {
+/// The error for a `path` that matches no key or section.
+pub(crate) fn unknown_path(path: &[&str], origin: &Origin) -> Problem {
     let noun = if path.len() == 1 { "section" } else { "key" };
     Problem::new(format!("unknown {noun} `{}`", path.join(".")))
-        .from(origin)
-        .with_hint(hint(path))
+        .with_origin(origin)
+        .with_hint(hint_for_path(path))
 }
 
-/// The section exists, but was set as if it were a key.
+/// The error for assigning a value to a section.
 pub(crate) fn section_as_key(path: &[&str], origin: &Origin) -> Problem {
-    let hint = if let Some(meant) = nameless(path) {
-        format!("a listener has a name: did you mean `{meant}`?")
+    let hint = if let Some(intended) = with_listener_name(path) {
+        format!("the listener name is missing: did you mean `{intended}`?")
     } else if schema::section(path).is_some() {
-        format!("set one of its keys: {}", listed(below(path)))
+        format!("set one of its keys: {}", comma_separated(children(path)))
     } else {
         format!(
-            "below it are {}",
-            listed(schema::examples_below(path, SOME_NAME))
+            "its subsections are {}",
+            comma_separated(schema::section_paths_below(path, EXAMPLE_NAME))
         )
     };
     Problem::new(format!("`{}` is a section, not a key", path.join(".")))
-        .from(origin)
+        .with_origin(origin)
         .with_hint(hint)
 }
 
-/// The key that was meant by a path that leaves out the name of a section.
-fn nameless(path: &[&str]) -> Option<String> {
+/// If `path` is a listener key that lacks the listener's name, such as `listeners.tcp.bind`,
+/// returns it with a name inserted.
+fn with_listener_name(path: &[&str]) -> Option<String> {
     let (key, section) = path.split_last()?;
-    let named = [section, &[SOME_NAME, key]].concat();
-    matches!(schema::place(&named), Place::Key(_)).then(|| named.join("."))
+    let named_path = [section, &[EXAMPLE_NAME, key]].concat();
+    matches!(schema::lookup(&named_path), PathKind::Key(_)).then(|| named_path.join("."))
 }
 
-fn hint(path: &[&str]) -> String {
-    let is_section = |parts: &usize| matches!(schema::place(&path[..*parts]), Place::Section);
-    let known = (0..path.len()).rev().find(is_section).unwrap_or(0);
-    let (section, rest) = path.split_at(known);
-    let [wrong, after @ ..] = rest else {
+fn hint_for_path(path: &[&str]) -> String {
+    let is_section = |len: &usize| matches!(schema::lookup(&path[..*len]), PathKind::Section);
+    let known_len = (0..path.len()).rev().find(is_section).unwrap_or(0);
+    let (section, rest) = path.split_at(known_len);
+    let [unknown_part, suffix @ ..] = rest else {
         return String::new();
     };
-    if schema::takes_any_name(section) {
+    if schema::has_named_children(section) {
         return ListenerNameError.to_string();
     }
-    if let Some(near) = nearest(wrong, below(section)) {
-        return did_you_mean(&[section, &[near]].concat(), after);
+    if let Some(suggestion) = closest_match(unknown_part, children(section)) {
+        return did_you_mean(&[section, &[suggestion]].concat(), suffix);
     }
-    let elsewhere = after.last().unwrap_or(wrong);
-    let elsewhere = keys_named(elsewhere, section);
-    if !elsewhere.is_empty() {
-        return format!("did you mean {}?", elsewhere.join(" or "));
+    let key_name = suffix.last().unwrap_or(unknown_part);
+    let candidates = keys_named(key_name, section);
+    if !candidates.is_empty() {
+        return format!("did you mean {}?", candidates.join(" or "));
     }
     match section {
-        [] => format!("the sections are {}", listed(below(section))),
+        [] => format!("the sections are {}", comma_separated(children(section))),
         _ => format!(
             "the keys of [{}] are {}",
             section.join("."),
-            listed(below(section))
+            comma_separated(children(section))
         ),
     }
 }
 
-/// `after` is what followed the part that was mistyped.
-fn did_you_mean(near: &[&str], after: &[&str]) -> String {
-    let whole = [near, after].concat();
-    match (schema::place(&whole), schema::place(near)) {
-        (Place::Key(_), _) => format!("did you mean `{}`?", whole.join(".")),
-        (_, Place::Key(_)) => format!("did you mean `{}`?", near.join(".")),
-        _ => format!("did you mean the section `{}`?", near.join(".")),
+/// `suggestion` is the path up to and including the corrected segment; `suffix` is the rest.
+fn did_you_mean(suggestion: &[&str], suffix: &[&str]) -> String {
+    let full_path = [suggestion, suffix].concat();
+    match (schema::lookup(&full_path), schema::lookup(suggestion)) {
+        (PathKind::Key(_), _) => format!("did you mean `{}`?", full_path.join(".")),
+        (_, PathKind::Key(_)) => format!("did you mean `{}`?", suggestion.join(".")),
+        _ => format!("did you mean the section `{}`?", suggestion.join(".")),
     }
 }
 
-/// Keys of that very name in other sections. A listener's are looked for in
-/// the other kinds; elsewhere one kind stands for all.
+/// Finds keys called `name` in other sections. If `section` is a listener, all listener kinds that
+/// have the key are returned; otherwise only the first such kind is included.
 fn keys_named(name: &str, section: &[&str]) -> Vec<String> {
-    let own_name = match section {
-        [_, _, own] => Some(*own),
+    let listener_name = match section {
+        [_, _, listener] => Some(*listener),
         _ => None,
     };
     let mut paths = Vec::new();
     let mut has_listener = false;
     for section in SECTIONS.iter().filter(|section| section.has_key(name)) {
-        let counts = match own_name {
+        let is_included = match listener_name {
             Some(_) => section.is_named(),
             None => !(section.is_named() && has_listener),
         };
         has_listener |= section.is_named();
-        if counts {
-            let path = section.path.replace('*', own_name.unwrap_or(SOME_NAME));
+        if is_included {
+            let path = section
+                .path
+                .replace('*', listener_name.unwrap_or(EXAMPLE_NAME));
             paths.push(format!("`{path}.{name}`"));
         }
     }
@@ -108,48 +112,48 @@ fn keys_named(name: &str, section: &[&str]) -> Vec<String> {
 pub(crate) fn unknown_variable(variable: &str) -> Problem {
     let known = known_variables(variable);
     let known = known.iter().map(String::as_str);
-    let word = without_prefix(variable);
-    let near = nearest(
-        word,
-        known
-            .clone()
-            .chain(VARIABLES_OF_COMMANDS)
-            .map(without_prefix),
+    let unprefixed = without_prefix(variable);
+    let suggestion = closest_match(
+        unprefixed,
+        known.clone().chain(CLI_VARIABLES).map(without_prefix),
     );
     let section = section_of(variable);
     let siblings: Vec<&str> = known
         .filter(|known| section.is_some() && section == section_of(known))
         .collect();
-    let path = word.to_lowercase().replace("__", ".");
+    let path = unprefixed.to_lowercase().replace("__", ".");
     let path: Vec<&str> = path.split('.').collect();
-    let hint = if let Some(meant) = nameless(&path) {
-        let meant = schema::variable(&meant);
-        format!("a listener has a name: did you mean {meant}?")
-    } else if let Some(near) = near {
-        format!("did you mean {VARIABLE_PREFIX}{near}?")
+    let hint = if let Some(intended) = with_listener_name(&path) {
+        let intended = schema::variable_name(&intended);
+        format!("the listener name is missing: did you mean {intended}?")
+    } else if let Some(suggestion) = suggestion {
+        format!("did you mean {VARIABLE_PREFIX}{suggestion}?")
     } else if !siblings.is_empty() {
-        format!("the variables of this section are {}", listed(siblings))
-    } else {
-        let sections = listed(below(&[]));
         format!(
-            "a variable is {VARIABLE_PREFIX}SECTION__KEY with two underscores between them; \
-             the sections are {sections}"
+            "the variables of this section are {}",
+            comma_separated(siblings)
+        )
+    } else {
+        let sections = comma_separated(children(&[]));
+        format!(
+            "variables are named {VARIABLE_PREFIX}SECTION__KEY, with two underscores; the \
+             sections are {sections}"
         )
     };
     Problem::new(format!("unknown environment variable {variable}")).with_hint(hint)
 }
 
-/// All there are, with the name in them that this one has, if it has one.
+/// Lists all valid variables, using the listener name in `variable` if it contains a valid one.
 fn known_variables(variable: &str) -> Vec<String> {
     let name = without_prefix(variable).split("__").nth(2);
     let name = name.map(str::to_lowercase);
     let name = name.filter(|name| ListenerName::new(name).is_ok());
-    let paths = schema::paths(name.as_deref().unwrap_or(SOME_NAME));
-    let variables = paths.iter().map(|(path, _)| schema::variable(path));
+    let paths = schema::all_keys(name.as_deref().unwrap_or(EXAMPLE_NAME));
+    let variables = paths.iter().map(|(path, _)| schema::variable_name(path));
     variables.collect()
 }
 
-/// What all variables have in common would make all of them look alike.
+/// Strips the common prefix, which would make all variables look similar to each other.
 fn without_prefix(variable: &str) -> &str {
     variable.strip_prefix(VARIABLE_PREFIX).unwrap_or(variable)
 }

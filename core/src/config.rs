@@ -1,4 +1,4 @@
-//! What one core is told at its start.
+//! Settings and limits for a core (a Raft member of the cluster), fixed at startup.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -13,111 +13,112 @@ use quorate_raft_store::StoreConfig;
 
 use crate::raft::propose::leader_queue::MAX_REQUEST_BYTES;
 
-/// What a message adds around what it carries.
+/// Allowance for the framing and headers around a peer message's payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 64 * 1024;
 
-/// Settings of one core. `new` gives values that fit a local network and a
-/// disk that syncs within some tens of milliseconds.
+/// Settings of one core. The defaults from `new` suit a local network and a disk that syncs within
+/// a few tens of milliseconds.
 #[derive(Debug, Clone)]
 pub struct CoreConfig {
     pub node: NodeId,
-    /// Must have grown since the node's last start: it fences earlier requests.
+    /// Restart counter. It must be higher than at the previous start, so that the cluster can
+    /// reject requests left over from earlier runs.
     pub incarnation: Incarnation,
-    /// Different for every core of a cluster, counted from 0: see [`ElectionTiming`].
+    /// Staggers election timeouts. Unique per core, starting at 0; see [`ElectionTiming`].
     pub election_slot: u32,
-    /// How long openraft waits for an answer to an append, and two thirds of
-    /// the time between heartbeats. It must exceed a usual sync of the disk.
-    pub heartbeat: Duration,
-    /// How long `propose` waits unless the caller says otherwise.
-    pub propose_deadline: Duration,
-    /// How long `read` waits for a leader and for its own state to catch up.
-    pub read_deadline: Duration,
-    /// How long a change of membership may take, catching up included.
-    pub membership_deadline: Duration,
+    /// openraft's heartbeat interval, which is also its AppendEntries timeout. It must exceed a
+    /// typical disk sync. Heartbeats are actually sent once per tick, every 1.5 intervals.
+    pub heartbeat_interval: Duration,
+    /// Default timeout for `Core::propose`.
+    pub propose_timeout: Duration,
+    /// Default timeout for `Core::read`, covering the read index and local catch-up.
+    pub read_timeout: Duration,
+    /// Timeout for a membership change, including the time that learners need to catch up.
+    pub membership_timeout: Duration,
+    /// Lease durations and related cluster-wide timeouts.
     pub timing: Timing,
     pub limits: CoreLimits,
     pub compaction: CompactionConfig,
-    /// The store's own settings; where it encodes follows from [`crate::IoMode`].
+    /// Raft store settings. The `offload` field is overridden according to [`crate::IoMode`].
     pub store: StoreConfig,
-    /// What the message log may take on the disk: beyond it, sessions lose their oldest messages.
-    /// None has it kept whole.
+    /// Disk budget for the log of messages for persistent sessions. Beyond it, sessions lose their
+    /// oldest messages. `None` disables trimming of the log.
     pub max_log_bytes: Option<u64>,
-    /// They lose those that are older, too.
+    /// Persistent sessions also lose messages that are older than this.
     pub max_message_age: Option<Duration>,
-    /// What may wait for each client that is away.
-    pub most_waiting: BacklogQuota,
-    /// With less room on the disk, no messages are taken for them.
+    /// Limit on the undelivered messages of each offline session.
+    pub backlog_quota: BacklogQuota,
+    /// Free disk space, in bytes, below which new messages for persistent sessions are refused.
     pub min_free_disk: Option<u64>,
-    /// When nodes that are down are forgotten.
+    /// When members that stay down are removed automatically.
     pub autoclean: AutocleanPolicy,
-    /// Whether this node serves clients as well.
-    pub has_clients: bool,
-    /// Seeds the hash index of the state; never visible in what it answers. Random
-    /// at every start: clients must not know it.
+    /// Whether this node also serves MQTT clients.
+    pub serves_clients: bool,
+    /// Seed for the state's hash index; it never affects results. Random at every start so that
+    /// clients cannot craft collisions.
     pub hash_seed: u64,
-    /// The planted bug that this core runs with.
-    pub planted: ActiveMutant,
+    /// The deliberate bug, if any, that is enabled to verify that the tests detect it.
+    pub mutant: ActiveMutant,
 }
 
-/// Beyond it, the oldest messages go.
+/// Limit on one session's undelivered messages. Beyond it, the oldest are dropped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BacklogQuota {
     pub messages: Option<u64>,
     pub bytes: Option<u64>,
 }
 
-/// Bounds of everything that queues or is received.
+/// Upper bounds on a core's queues and on the data that it receives from peers.
 #[derive(Debug, Clone)]
 pub struct CoreLimits {
-    /// Commands and bytes waiting in this node's proposer.
+    /// Commands and bytes queued in this node's proposer.
     pub proposal_commands: usize,
     pub proposal_bytes: usize,
-    /// Commands and bytes in one request of this node.
+    /// Commands and bytes in one request from this node to the leader.
     pub request_commands: usize,
     pub request_bytes: usize,
-    /// Requests and bytes waiting at this node when it leads.
-    pub intake_requests: usize,
-    pub intake_bytes: usize,
-    /// Entries that the leader has proposed and not yet seen applied.
+    /// Requests and bytes that this node queues as leader before writing them to the log.
+    pub leader_queue_requests: usize,
+    pub leader_queue_bytes: usize,
+    /// Entries that the leader has proposed but not yet applied.
     pub entries_in_flight: usize,
     /// Readers waiting for a read index.
     pub waiting_reads: usize,
-    /// Entries in one append; bytes are bounded besides.
+    /// Entries and payload bytes in one AppendEntries request.
     pub append_entries: u64,
     pub append_bytes: usize,
-    /// One message from a peer, either way.
+    /// Size of one peer message, sent or received.
     pub message_bytes: usize,
-    /// A snapshot that a leader may send to this node.
+    /// Size of a snapshot that this node accepts from a leader.
     pub snapshot_bytes: u64,
 }
 
-/// When the log is cut.
+/// When to take a snapshot and how much of the Raft log to purge.
 #[derive(Debug, Clone)]
 pub struct CompactionConfig {
-    /// A snapshot is taken when the log since the last one outgrew that
-    /// snapshot and has as many bytes as this, or as many entries. What is
-    /// written for snapshots then stays proportional to what is written for
-    /// the log, at any size of the state.
+    /// A snapshot is taken once the log since the last snapshot is larger than that snapshot and
+    /// exceeds either this size or `min_log_entries`. This keeps snapshot writes proportional to
+    /// log writes, whatever the size of the state.
     pub min_log_bytes: u64,
-    /// An entry that holds one request takes several times its bytes in memory
-    /// until it is cut.
+    /// Limits the entry count too, because a single-request entry takes several times its encoded
+    /// size in memory until it is purged.
     pub min_log_entries: u64,
-    /// What is kept of the log below a snapshot, so that a core that was away
-    /// briefly catches up by log.
+    /// Entries and bytes of log retained below a snapshot, so that a core that was briefly offline
+    /// can catch up without a snapshot.
     pub tail_entries: u64,
     pub tail_bytes: u64,
 }
 
-/// When this core begins an election.
+/// The range of a core's election timeout.
 ///
-/// openraft 0.9 draws its election timeout once, when it starts, and looks at
-/// it only at its ticks, which come every one and a half heartbeat intervals.
-/// Two cores whose timeouts fall into the same tick would split votes again
-/// and again. So each slot owns one tick: slot `s` has a timeout between `s +
-/// 2 1/3` and `s + 2 2/3` ticks. After the last word of a leader a core waits
-/// for its lease (the upper bound) plus its timeout. With heartbeats of 100 ms
-/// that is at most 950 ms in slot 0, 1.25 s in slot 1, 1.55 s in slot 2, tick
-/// included; the lowest slot that is alive usually decides.
+/// openraft 0.9 picks its election timeout once, at startup, and checks it only on ticks, which
+/// occur every 1.5 heartbeat intervals. Two cores whose timeouts fell into the same tick would
+/// split the vote repeatedly. Each election slot therefore owns one tick: slot `s` has a timeout
+/// between `s + 2 1/3` and `s + 2 2/3` ticks.
+///
+/// After the last message from a leader, a core waits for the leader lease (`max`) plus its own
+/// timeout. With a 100 ms heartbeat interval, and including one tick, that is at most 950 ms in
+/// slot 0, 1.25 s in slot 1 and 1.55 s in slot 2. The lowest live slot usually wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ElectionTiming {
     pub min: Duration,
@@ -130,78 +131,79 @@ impl CoreConfig {
             node,
             incarnation,
             election_slot,
-            heartbeat: Duration::from_millis(100),
-            propose_deadline: Duration::from_secs(10),
-            read_deadline: Duration::from_secs(10),
-            membership_deadline: Duration::from_secs(30),
+            heartbeat_interval: Duration::from_millis(100),
+            propose_timeout: Duration::from_secs(10),
+            read_timeout: Duration::from_secs(10),
+            membership_timeout: Duration::from_secs(30),
             timing: Timing::DEFAULT,
             limits: CoreLimits::default(),
             compaction: CompactionConfig::default(),
             store: StoreConfig::default(),
             max_log_bytes: Some(4 << 30),
             max_message_age: None,
-            most_waiting: BacklogQuota::default(),
+            backlog_quota: BacklogQuota::default(),
             min_free_disk: None,
             autoclean: AutocleanPolicy::NEVER,
-            has_clients: true,
+            serves_clients: true,
             hash_seed: RandomState::new().hash_one(node.get()),
-            planted: ActiveMutant::NOTHING,
+            mutant: ActiveMutant::NONE,
         }
     }
 
     pub fn election_timing(&self) -> ElectionTiming {
-        let third_of_tick = self.heartbeat / 2;
-        let thirds = self.election_slot * 3 + 7;
+        let third_of_tick = self.heartbeat_interval / 2;
+        let min_thirds = self.election_slot * 3 + 7;
         ElectionTiming {
-            min: third_of_tick * thirds,
-            max: third_of_tick * (thirds + 1),
+            min: third_of_tick * min_thirds,
+            max: third_of_tick * (min_thirds + 1),
         }
     }
 
-    /// Whether the settings agree with each other: what one part of a core may
-    /// make, another part of it must be able to send.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Checks that the settings are consistent. In particular, every request or entry that a core
+    /// may create must fit into a peer message.
+    pub(crate) fn validate(&self) -> Result<(), String> {
         self.timing.validate().map_err(|error| error.to_string())?;
         let limits = &self.limits;
-        let largest = [
+        let payload_limits = [
             ("request_bytes", limits.request_bytes),
             ("append_bytes", limits.append_bytes),
             ("the largest entry", MAX_ENTRY_BYTES),
         ];
-        for (name, bytes) in largest {
-            let needed = bytes.saturating_add(MESSAGE_OVERHEAD_BYTES);
-            let found = limits.message_bytes;
-            if found < needed {
+        for (name, bytes) in payload_limits {
+            let required = bytes.saturating_add(MESSAGE_OVERHEAD_BYTES);
+            let message_bytes = limits.message_bytes;
+            if message_bytes < required {
                 return Err(format!(
-                    "message_bytes is {found}, but {name} of {bytes} bytes needs {needed}"
+                    "message_bytes is {message_bytes}, but {name} of {bytes} bytes needs {required}"
                 ));
             }
         }
         if limits.request_bytes > MAX_REQUEST_BYTES {
-            let found = limits.request_bytes;
+            let request_bytes = limits.request_bytes;
             return Err(format!(
-                "request_bytes is {found}, but a request has at most {MAX_REQUEST_BYTES}"
+                "request_bytes is {request_bytes}, but the maximum is {MAX_REQUEST_BYTES}"
             ));
         }
-        let counts = [
+        let count_limits = [
             ("proposal_commands", limits.proposal_commands),
             ("request_commands", limits.request_commands),
-            ("intake_requests", limits.intake_requests),
+            ("leader_queue_requests", limits.leader_queue_requests),
             ("entries_in_flight", limits.entries_in_flight),
             ("waiting_reads", limits.waiting_reads),
         ];
-        match counts.into_iter().find(|(_, count)| *count == 0) {
-            Some((name, _)) => Err(format!("{name} is 0, nothing would ever get through")),
+        match count_limits.into_iter().find(|(_, count)| *count == 0) {
+            Some((name, _)) => Err(format!("{name} is 0, but must be at least 1")),
             None => Ok(()),
         }
     }
 
-    /// openraft's view of it. Snapshots and purges are decided by `compaction`.
+    /// Builds the openraft configuration. Automatic snapshots and purges are disabled because
+    /// `Compactor` triggers them.
     pub(crate) fn raft_config(&self) -> openraft::Config {
         let timing = self.election_timing();
         openraft::Config {
             cluster_name: String::from("quorate"),
-            heartbeat_interval: millis(self.heartbeat),
+            heartbeat_interval: millis(self.heartbeat_interval),
             election_timeout_min: millis(timing.min),
             election_timeout_max: millis(timing.max),
             max_payload_entries: self.limits.append_entries,
@@ -220,8 +222,8 @@ impl Default for CoreLimits {
             proposal_bytes: 64 * MIB,
             request_commands: 16_384,
             request_bytes: 5 * MIB,
-            intake_requests: 4_096,
-            intake_bytes: 64 * MIB,
+            leader_queue_requests: 4_096,
+            leader_queue_bytes: 64 * MIB,
             entries_in_flight: 1,
             waiting_reads: 65_536,
             append_entries: 64,
@@ -243,6 +245,7 @@ impl Default for CompactionConfig {
     }
 }
 
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -253,33 +256,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_that_contradict_each_other_are_refused() {
+    fn inconsistent_limits_are_rejected() {
         let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1), 0);
-        assert_eq!(config.check(), Ok(()));
-        let refused = |change: fn(&mut CoreLimits), word: &str| {
+        assert_eq!(config.validate(), Ok(()));
+        let assert_rejected = |change: fn(&mut CoreLimits), expected: &str| {
             let mut config = config.clone();
             change(&mut config.limits);
-            let error = config.check().unwrap_err();
-            assert!(error.contains(word), "{error}");
+            let error = config.validate().unwrap_err();
+            assert!(error.contains(expected), "{error}");
         };
-        refused(
+        assert_rejected(
             |limits| limits.message_bytes = 1024,
             "message_bytes is 1024",
         );
-        refused(|limits| limits.append_bytes = usize::MAX, "append_bytes");
-        refused(|limits| limits.request_bytes = 16 << 20, "request_bytes");
-        refused(|limits| limits.waiting_reads = 0, "waiting_reads is 0");
+        assert_rejected(|limits| limits.append_bytes = usize::MAX, "append_bytes");
+        assert_rejected(|limits| limits.request_bytes = 16 << 20, "request_bytes");
+        assert_rejected(|limits| limits.waiting_reads = 0, "waiting_reads is 0");
     }
 
     #[test]
-    fn slots_never_share_a_tick() {
+    fn election_slots_never_share_a_tick() {
         let tick = Duration::from_millis(150);
         for slot in 0..7 {
             let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1), slot);
             let timing = config.election_timing();
-            let tick_of = |time: Duration| time.as_nanos() / tick.as_nanos();
-            assert_eq!(tick_of(timing.min), u128::from(slot) + 2);
-            assert_eq!(tick_of(timing.max), u128::from(slot) + 2);
+            let tick_index = |time: Duration| time.as_nanos() / tick.as_nanos();
+            assert_eq!(tick_index(timing.min), u128::from(slot) + 2);
+            assert_eq!(tick_index(timing.max), u128::from(slot) + 2);
             assert!(config.raft_config().validate().is_ok());
         }
     }

@@ -1,30 +1,40 @@
-//! What a fuzzer and a property test drive: a peer's message on its way to
-//! openraft, without openraft.
+//! Entry points for fuzzers and property tests: they decode and validate Raft peer messages as the
+//! server does, but stop short of passing them to openraft.
 
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
 
-use crate::raft::snapshot::receiver::{SnapshotReceiver, check_cluster};
+use crate::raft::snapshot::receiver::{SnapshotReceiver, cluster_state_validator};
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::raft::wire::check;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
-const LIMIT: usize = 1 << 20;
+const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
-/// Decodes a request and takes it as far as it goes; whatever it is, it ends
-/// in a value that encodes to the same value again, or in a refusal.
+/// Decodes and validates a request. Any input must either be rejected or decode to a value that
+/// survives an encoding round trip.
 pub fn peer_request(from: u64, bytes: &[u8]) -> Result<(), String> {
-    let request = PeerRequest::decode(bytes, LIMIT).map_err(|refusal| refusal.to_string())?;
-    let again = PeerRequest::decode(&request.encode(), LIMIT);
-    assert_eq!(again.as_ref(), Ok(&request), "encoded and decoded again");
-    take(NodeId::new(from), request).map_err(|refusal| refusal.to_string())
+    let request =
+        PeerRequest::decode(bytes, MAX_MESSAGE_BYTES).map_err(|refusal| refusal.to_string())?;
+    let round_tripped = PeerRequest::decode(&request.encode(), MAX_MESSAGE_BYTES);
+    assert_eq!(
+        round_tripped.as_ref(),
+        Ok(&request),
+        "request changed in a round trip"
+    );
+    validate_request(NodeId::new(from), request).map_err(|refusal| refusal.to_string())
 }
 
-/// The same for an answer.
+/// Like `peer_request`, for a response.
 pub fn peer_response(bytes: &[u8]) -> Result<(), String> {
-    let response = PeerResponse::decode(bytes, LIMIT).map_err(|refusal| refusal.to_string())?;
-    let again = PeerResponse::decode(&response.encode(), LIMIT);
-    assert_eq!(again.as_ref(), Ok(&response), "encoded and decoded again");
+    let response =
+        PeerResponse::decode(bytes, MAX_MESSAGE_BYTES).map_err(|refusal| refusal.to_string())?;
+    let round_tripped = PeerResponse::decode(&response.encode(), MAX_MESSAGE_BYTES);
+    assert_eq!(
+        round_tripped.as_ref(),
+        Ok(&response),
+        "response changed in a round trip"
+    );
     if let PeerResponse::Proposed { outcome } = response {
         let decoded = wire::decode_outcome(&outcome);
         return decoded.map(drop).map_err(|error| error.to_string());
@@ -32,7 +42,8 @@ pub fn peer_response(bytes: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-fn take(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
+/// Runs the checks and conversions that precede the call into openraft.
+fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
     match request {
         PeerRequest::Append(append) => {
             check::check_append(from, &append)?;
@@ -42,20 +53,24 @@ fn take(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
         }
         PeerRequest::Vote { vote, .. } => {
             check::check_candidate(from, vote)?;
-            // openraft takes the next term after the greatest that it saw.
-            assert!(Vote::from(vote).leader_id.term < u64::MAX, "no term left");
+            // openraft campaigns with the highest term seen plus one, which must not overflow.
+            assert!(
+                Vote::from(vote).leader_id.term < u64::MAX,
+                "next term would overflow"
+            );
         }
         PeerRequest::SnapshotBegin(begin) => {
-            let mut receiver = SnapshotReceiver::new(LIMIT as u64, check_cluster);
+            let mut receiver =
+                SnapshotReceiver::new(MAX_MESSAGE_BYTES as u64, cluster_state_validator);
             receiver.begin(from, begin.clone())?;
             drop(SnapshotMeta::from(begin.meta));
-            receiver.finish(from, begin.transfer)?;
+            receiver.finish(from, begin.transfer_id)?;
         }
         PeerRequest::Propose { request } => drop(wire::decode_request(&request)?),
         PeerRequest::SnapshotChunk(_)
         | PeerRequest::SnapshotFinish { .. }
         | PeerRequest::ReadIndex
-        | PeerRequest::TakeOver => {}
+        | PeerRequest::TransferLeadership => {}
     }
     Ok(())
 }
@@ -70,12 +85,13 @@ mod tests {
 
     use super::*;
 
-    /// The sender in the golden files.
+    /// The sender's node ID in the golden files.
     const SENDER: u64 = 0x1122_3344_5566_7788;
 
-    fn golden(kind: &str) -> Vec<Vec<u8>> {
-        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-        let mut files: Vec<PathBuf> = std::fs::read_dir(folder)
+    /// Reads the recorded messages whose file names start with `kind`.
+    fn golden_files(kind: &str) -> Vec<Vec<u8>> {
+        let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+        let mut files: Vec<PathBuf> = std::fs::read_dir(dir)
             .unwrap()
             .map(|entry| entry.unwrap().path())
             .filter(|path| {
@@ -96,46 +112,51 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// Close to a real message, under a good checksum.
+        /// Mutates a real message and gives it a valid checksum, so that it reaches the decoder.
         #[test]
-        fn a_damaged_message_is_refused_or_sound(
+        fn corrupted_message_does_not_panic(
             file in any::<prop::sample::Index>(),
-            damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
-            cut in prop::option::of(any::<prop::sample::Index>()),
+            mutations in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
+            truncate_at in prop::option::of(any::<prop::sample::Index>()),
         ) {
             for kind in ["request", "response"] {
-                let files = golden(kind);
-                let sealed = &files[file.index(files.len())];
-                let mut body = sealed[HEADER_BYTES..].to_vec();
-                for (at, byte) in &damage {
-                    let at = at.index(body.len());
-                    body[at] = *byte;
+                let files = golden_files(kind);
+                let framed = &files[file.index(files.len())];
+                let mut body = framed[HEADER_BYTES..].to_vec();
+                for (index, byte) in &mutations {
+                    let index = index.index(body.len());
+                    body[index] = *byte;
                 }
-                if let Some(cut) = cut {
-                    body.truncate(cut.index(body.len()));
+                if let Some(truncate_at) = truncate_at {
+                    body.truncate(truncate_at.index(body.len()));
                 }
-                let mark = sealed.first_chunk::<4>().unwrap();
-                let sealed = frame::seal_raw(Format::new(*mark, 1), &body);
-                // A panic is what this looks for; both answers are good.
+                let magic = framed.first_chunk::<4>().unwrap();
+                let framed = frame::encode_raw(Format::new(*magic, 1), &body);
+                // Both `Ok` and `Err` are acceptable; only a panic fails the test.
                 let _ = match kind {
-                    "request" => peer_request(SENDER, &sealed),
-                    _ => peer_response(&sealed),
+                    "request" => peer_request(SENDER, &framed),
+                    _ => peer_response(&framed),
                 };
             }
         }
     }
 
     #[test]
-    fn the_golden_messages_are_taken_or_refused_for_their_content() {
-        for sealed in golden("request") {
-            let refusal = peer_request(SENDER, &sealed).err();
-            let sound = refusal.as_deref().is_none_or(|why| !why.contains("QPRQ"));
-            assert!(sound, "{refusal:?}");
+    fn golden_messages_have_valid_frames() {
+        for framed in golden_files("request") {
+            let refusal = peer_request(SENDER, &framed).err();
+            // Frame errors name the magic bytes. Rejecting the content is acceptable.
+            let is_frame_valid = refusal
+                .as_deref()
+                .is_none_or(|reason| !reason.contains("QPRQ"));
+            assert!(is_frame_valid, "{refusal:?}");
         }
-        for sealed in golden("response") {
-            let refusal = peer_response(&sealed).err();
-            let sound = refusal.as_deref().is_none_or(|why| !why.contains("QPRS"));
-            assert!(sound, "{refusal:?}");
+        for framed in golden_files("response") {
+            let refusal = peer_response(&framed).err();
+            let is_frame_valid = refusal
+                .as_deref()
+                .is_none_or(|reason| !reason.contains("QPRS"));
+            assert!(is_frame_valid, "{refusal:?}");
         }
     }
 }

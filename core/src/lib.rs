@@ -1,11 +1,34 @@
-//! The control plane's core role: the Raft group over a [`Link`], proposals
-//! merged into batches, linearizable reads, membership at run time.
+//! The core role of a Quorate cluster.
+//!
+//! A *core* is a node that belongs to the Raft groups. The metadata group replicates the cluster
+//! state (members, routes, client owners, sessions, retained messages), and one further group per
+//! shard replicates the message log for persistent sessions. *Replicants* are nodes that copy part
+//! of that state from a core without being Raft members. This crate does not speak MQTT.
+//!
+//! Start with [`CoreNode`] for a complete node, or with [`Core`] for the metadata group alone.
+//! Writes and linearizable reads take these paths:
 //!
 //! ```text
-//! callers ── Core::propose ── proposer ──┬─ intake ── entry writer ── openraft ── LogStore
-//!                                  Link ─┘               |              |
-//! callers ── Core::read ── rounds ── leader's rounds ────┘        ClusterMachine ── observer
+//! Core::propose -> Proposer -> LeaderQueue -> EntryWriter -> openraft -> ClusterMachine
+//!                  (any core)  (leader)       (leader)                   (every core)
+//!
+//! Core::read -> read index from the leader -> wait until applied -> read ClusterMachine
 //! ```
+//!
+//! # Modules
+//!
+//! - `raft`: runs one openraft group: proposals, reads, elections, snapshots and peer RPCs.
+//! - `state`: the metadata group's state machine, its clocks and the [`Core`] handle.
+//! - `node`: a core node's lifecycle and its identity on disk.
+//! - `bootstrap`: creating a cluster, or finding one to join on first start.
+//! - `membership`: joining, leaving, node certificates and reconciling the Raft voters.
+//! - `lease`: tracking which nodes are alive and which revision each has applied.
+//! - `feed`: the stream of state changes that replicants poll.
+//! - `message_log`: the message log's shards, their retention and shared subscriptions.
+//! - `sessions`: wills and expiry for clients of failed nodes, and session queries.
+//! - `api`: control requests from other nodes and queries from operators.
+//! - `config`, `metrics`, `runtime`: settings, status reporting and task spawning.
+//! - `fuzzing`: entry points for fuzzing the peer protocol.
 
 mod api;
 mod bootstrap;

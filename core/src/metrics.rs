@@ -1,4 +1,4 @@
-//! What one core can say about itself, as plain values.
+//! Point-in-time status of a core's Raft replica, as plain values without openraft types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use openraft::ServerState;
 use quorate_model::ids::{NodeId, Revision};
 pub use quorate_model::protocol::control::Role;
 
-/// A momentary view. Indexes of log entries are revisions.
+/// The status of one Raft replica. A `Revision` is the index of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreMetrics {
     pub node: NodeId,
@@ -17,46 +17,48 @@ pub struct CoreMetrics {
     pub applied: Option<Revision>,
     pub snapshot: Option<Revision>,
     pub purged: Option<Revision>,
-    /// All voters, in the midst of a change of both the old and the new set.
+    /// All voters; during joint consensus, the union of the old and new sets.
     pub voters: BTreeSet<NodeId>,
-    /// In the midst of a change of voters.
+    /// Whether the group is in joint consensus.
     pub is_joint: bool,
     pub learners: BTreeSet<NodeId>,
-    /// On a leader, how long ago a majority last answered it.
+    /// Leader only: time since a quorum last acknowledged it.
     pub millis_since_quorum: Option<u64>,
-    /// On a leader, what each other core is known to hold.
+    /// Leader only: the highest index known to be replicated on each node.
     pub matched: BTreeMap<NodeId, Option<Revision>>,
     pub proposals: ProposalMetrics,
     pub store: StoreMetrics,
 }
 
-/// A leader whose majority has been silent for so long has lost it. openraft 0.9 lets it
-/// lead on all the same.
-pub(crate) const MAJORITY_SILENT_MS: u64 = 2_000;
+/// A leader that no quorum has acknowledged for this long has lost its quorum. openraft 0.9 does
+/// not make it step down.
+pub(crate) const QUORUM_TIMEOUT_MS: u64 = 2_000;
 
 impl CoreMetrics {
-    /// It leads and can decide nothing.
-    pub fn has_lost_majority(&self) -> bool {
-        let silent_for = self.millis_since_quorum.unwrap_or_default();
-        self.role == Role::Leader && self.voters.len() > 1 && silent_for > MAJORITY_SILENT_MS
+    /// Whether this node is still leader but can no longer commit entries.
+    pub fn has_lost_quorum(&self) -> bool {
+        let since_quorum_ms = self.millis_since_quorum.unwrap_or_default();
+        self.role == Role::Leader && self.voters.len() > 1 && since_quorum_ms > QUORUM_TIMEOUT_MS
     }
 }
 
+/// Queue lengths and counters of the proposal path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProposalMetrics {
-    /// Commands waiting in this node's proposer.
+    /// Commands queued in this node's proposer.
     pub waiting_commands: u64,
-    /// Requests waiting in this node's intake.
+    /// Requests that this node, as leader, has queued but not yet written to the log.
     pub waiting_requests: u64,
-    /// Since the start: what this node asked for, and how often again.
+    /// Totals since startup: requests and commands that this node proposed, and retries.
     pub requests: u64,
     pub commands: u64,
     pub retries: u64,
-    /// Since the start: what this node wrote as the leader.
+    /// Totals since startup: entries and bytes that this node wrote as leader.
     pub entries: u64,
     pub entry_bytes: u64,
 }
 
+/// Size of the latest snapshot and of the log written since.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoreMetrics {
     pub log_bytes_since_snapshot: u64,
@@ -64,7 +66,7 @@ pub struct StoreMetrics {
     pub snapshot_bytes: u64,
 }
 
-pub(crate) const fn role_of(state: ServerState) -> Role {
+pub(crate) const fn role_from_state(state: ServerState) -> Role {
     match state {
         ServerState::Learner => Role::Learner,
         ServerState::Follower => Role::Follower,

@@ -1,9 +1,13 @@
-"""Checks what is in deploy/, as far as that goes without a container engine and a whole Kubernetes.
+"""Tests the deployment files in deploy/ without Docker or a full Kubernetes cluster.
 
     python3 deploy/check BINARY
 
-Needs PyYAML, kubernetes-validate, helm, docker-compose, systemd-analyze, etcd, CoreDNS, runc, the
-programs of Kubernetes, and root for network namespaces. `.ci/full deploy` brings them.
+BINARY is the `quorate` executable to run. The checks validate the manifests, the Helm chart and
+the systemd unit, then start one cluster from compose.yaml and one from deploy/kubernetes.
+
+Requires root (for network namespaces), PyYAML, kubernetes-validate, helm, docker-compose,
+systemd-analyze, etcd, CoreDNS, runc, openssl, ip, kube-apiserver, kube-controller-manager and
+kubectl. `.ci/full deploy` sets up the tools and runs the checks.
 """
 
 import signal
@@ -12,26 +16,26 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from compose import Compose
-from kubernetes import Kubernetes
+from compose import ComposeCheck
+from kubernetes import KubernetesCheck
 from manifests import check_manifests, check_systemd
 
 
 def main():
-    # What was started ends in that case, too.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended from outside"))
+    # Turn SIGTERM into SystemExit, so that child processes and namespaces are cleaned up.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated by SIGTERM"))
     binary = Path(sys.argv[1]).resolve()
-    with tempfile.TemporaryDirectory() as home:
-        home = Path(home)
-        # Containers do not run as root.
-        home.chmod(0o755)
-        check_manifests(home)
-        check_systemd(binary, home)
-        for kind in [Compose, Kubernetes]:
-            place = home / kind.__name__
-            place.mkdir()
-            with ExitStack() as ends:
-                kind(binary, place).check(ends)
+    with tempfile.TemporaryDirectory() as workdir:
+        workdir = Path(workdir)
+        # The containers run as an unprivileged user and need access to this directory.
+        workdir.chmod(0o755)
+        check_manifests(workdir)
+        check_systemd(binary, workdir)
+        for name, check in [("compose", ComposeCheck), ("kubernetes", KubernetesCheck)]:
+            check_dir = workdir / name
+            check_dir.mkdir()
+            with ExitStack() as cleanup:
+                check(binary, check_dir).run(cleanup)
 
 
 main()

@@ -1,20 +1,21 @@
-"""What makes Kubernetes of some machines: its API server and controllers, and the DNS in front."""
+"""A real Kubernetes control plane for the checks: etcd, API server, controllers and CoreDNS."""
 
 import json
 
-from tools import run, spawn, try_to, wait_until
+from util import run, spawn, try_run, wait_until
 
 HOST = "control"
-# Where the API server is for pods: the first address of the network for services is its own.
-SERVICES, SERVICE = "10.96.0.0/16", "10.96.0.1"
-# Those that our manifests need. Others would mind that the only machine has no heartbeat.
+# Pods reach the API server at the first address of the service range.
+SERVICE_CIDR, API_SERVER_IP = "10.96.0.0/16", "10.96.0.1"
+# Only the controllers that the manifests need. The node lifecycle controller, for example, would
+# mark the fake node unhealthy because it sends no heartbeats.
 CONTROLLERS = [
     "deployment-controller", "replicaset-controller", "statefulset-controller",
     "disruption-controller", "endpoints-controller", "endpointslice-controller",
     "garbage-collector-controller", "root-ca-certificate-publisher-controller",
     "serviceaccount-controller",
 ]
-# As kubeadm has it, without the way to names outside.
+# Based on kubeadm's CoreDNS configuration, without forwarding to upstream resolvers.
 COREFILE = """.:53 {
     errors
     kubernetes cluster.local in-addr.arpa ip6.arpa {
@@ -29,42 +30,44 @@ COREFILE = """.:53 {
 
 
 class ControlPlane:
-    def __init__(self, ends, lan, home):
-        self.ends, self.lan, self.home = ends, lan, home
-        self.address = lan.add(HOST)
-        self.kubeconfig = home / "kubeconfig"
+    def __init__(self, cleanup, network, workdir):
+        self.cleanup, self.network, self.workdir = cleanup, network, workdir
+        self.address = network.add_host(HOST)
+        self.kubeconfig = workdir / "kubeconfig"
 
     def start(self):
-        self.lan.set_up(
+        self.network.ip(
             HOST,
-            # No kube-proxy leads there: the API server listens there itself.
-            f"addr add {SERVICE}/32 dev eth0",
-            # It looks for the network that leads outside.
+            # There is no kube-proxy, so assign the service IP directly to the API server's host.
+            f"addr add {API_SERVER_IP}/32 dev eth0",
+            # kube-apiserver looks for the interface with the default route at startup.
             f"route add default via {self.address}",
         )
-        key = self.home / "service-accounts.key"
+        key = self.workdir / "service-accounts.key"
         run("openssl", "genrsa", "-out", key, "2048")
-        (self.home / "tokens").write_text("admin,admin,admin,system:masters\n")
-        self.spawn("etcd", "--data-dir", self.home / "etcd")
+        (self.workdir / "tokens").write_text("admin,admin,admin,system:masters\n")
+        self.spawn("etcd", "--data-dir", self.workdir / "etcd")
         self.spawn(
             "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--secure-port=443",
-            f"--advertise-address={self.address}", f"--service-cluster-ip-range={SERVICES}",
-            f"--cert-dir={self.home}", f"--token-auth-file={self.home}/tokens",
+            f"--advertise-address={self.address}", f"--service-cluster-ip-range={SERVICE_CIDR}",
+            f"--cert-dir={self.workdir}", f"--token-auth-file={self.workdir}/tokens",
             "--authorization-mode=RBAC", f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://kubernetes.default.svc.cluster.local",
         )
-        # It makes a certificate for itself, and writes the key last.
-        wait_until("a certificate of the API server", (self.home / "apiserver.key").exists)
-        chain = (self.home / "apiserver.crt").read_text()
-        (self.home / "ca.crt").write_text(chain[chain.rindex("-----BEGIN"):])
+        # kube-apiserver generates a self-signed certificate chain and writes the key file last.
+        wait_until("the API server has a certificate", (self.workdir / "apiserver.key").exists)
+        chain = (self.workdir / "apiserver.crt").read_text()
+        (self.workdir / "ca.crt").write_text(chain[chain.rindex("-----BEGIN"):])
         self.write_kubeconfig()
-        wait_until("a ready API server", self.is_ready, lambda: self.log("kube-apiserver"))
+        wait_until(
+            "the API server is ready", self.is_ready, lambda: self.log_tail("kube-apiserver")
+        )
         self.spawn(
             "kube-controller-manager", f"--kubeconfig={self.kubeconfig}", "--leader-elect=false",
-            f"--root-ca-file={self.home}/ca.crt", f"--controllers={','.join(CONTROLLERS)}",
+            f"--root-ca-file={self.workdir}/ca.crt", f"--controllers={','.join(CONTROLLERS)}",
         )
-        corefile = self.home / "Corefile"
+        corefile = self.workdir / "Corefile"
         corefile.write_text(COREFILE.replace("KUBECONFIG", str(self.kubeconfig)))
         self.spawn("coredns", "-conf", corefile)
 
@@ -72,27 +75,28 @@ class ControlPlane:
         self.kubeconfig.write_text(json.dumps({
             "apiVersion": "v1", "kind": "Config", "current-context": "admin",
             "users": [{"name": "admin", "user": {"token": "admin"}}],
-            "clusters": [{"name": "here", "cluster": {
-                "server": f"https://{SERVICE}", "certificate-authority": str(self.home / "ca.crt"),
+            "clusters": [{"name": "local", "cluster": {
+                "server": f"https://{API_SERVER_IP}",
+                "certificate-authority": str(self.workdir / "ca.crt"),
             }}],
-            "contexts": [{"name": "admin", "context": {"cluster": "here", "user": "admin"}}],
+            "contexts": [{"name": "admin", "context": {"cluster": "local", "user": "admin"}}],
         }))
 
-    def spawn(self, program, *words):
-        log = self.home / f"{program}.log"
-        spawn(self.ends, log, self.lan.on(HOST, program, *words))
+    def spawn(self, program, *args):
+        log = self.workdir / f"{program}.log"
+        spawn(self.cleanup, log, self.network.exec_command(HOST, program, *args))
 
-    def log(self, program):
-        return "\n".join((self.home / f"{program}.log").read_text().splitlines()[-20:])
+    def log_tail(self, program):
+        return "\n".join((self.workdir / f"{program}.log").read_text().splitlines()[-20:])
 
     def is_ready(self):
-        return try_to(*self.command("get", "--raw", "/readyz")).returncode == 0
+        return try_run(*self.kubectl_command("get", "--raw", "/readyz")).returncode == 0
 
-    def command(self, *words):
-        return self.lan.on(HOST, "kubectl", f"--kubeconfig={self.kubeconfig}", *words)
+    def kubectl_command(self, *args):
+        return self.network.exec_command(HOST, "kubectl", f"--kubeconfig={self.kubeconfig}", *args)
 
-    def kubectl(self, *words, **options):
-        return run(*self.command(*words), **options)
+    def kubectl(self, *args, **options):
+        return run(*self.kubectl_command(*args), **options)
 
-    def get(self, *words):
-        return json.loads(self.kubectl("get", *words, "--output=json"))
+    def get(self, *args):
+        return json.loads(self.kubectl("get", *args, "--output=json"))

@@ -1,78 +1,89 @@
-"""The manifests in Kubernetes: its own programs, and a machine of ours that runs the pods."""
+"""Checks that the manifests in deploy/kubernetes form a cluster that survives rolling updates.
+
+The control plane is real (control_plane.py); a fake kubelet runs the pods (kubelet.py).
+"""
 
 import json
 
 from control_plane import ControlPlane
-from lan import Lan
-from machine import Machine
-from pod import PROGRAM
-from tools import DEPLOY, wait_until
+from kubelet import FakeKubelet
+from network import Network
+from pod import BINARY_PATH
+from util import DEPLOY, wait_until
 
 CORES, REPLICANTS = "statefulset/quorate-core", "deployment/quorate-replicant"
 DOMAIN = "quorate-cores.default.svc.cluster.local"
 
 
-class Kubernetes:
-    def __init__(self, binary, home):
-        self.binary, self.home = binary, home
-        self.control = self.machine = None
+class KubernetesCheck:
+    def __init__(self, binary, workdir):
+        self.binary, self.workdir = binary, workdir
+        self.control_plane = self.kubelet = None
 
-    def check(self, ends):
-        self.control = ControlPlane(ends, Lan(ends, "10.97.0"), self.home)
-        self.control.start()
-        self.machine = Machine(ends, self.control, self.binary, self.home)
-        kubectl = self.control.kubectl
-        # It refuses pods that may do more than they need.
+    def run(self, cleanup):
+        self.control_plane = ControlPlane(cleanup, Network(cleanup, "10.97.0"), self.workdir)
+        self.control_plane.start()
+        self.kubelet = FakeKubelet(cleanup, self.control_plane, self.binary, self.workdir)
+        kubectl = self.control_plane.kubectl
+        # Make the API server reject pods that violate the "restricted" Pod Security Standard.
         kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
         kubectl(
             "create", "secret", "generic", "quorate-cookie",
-            "--from-literal=cookie=a secret of all these nodes",
+            "--from-literal=cookie=shared cookie for the checks",
         )
         kubectl("apply", "-f", DEPLOY / "kubernetes")
-        cluster = self.wait_for_all()
-        # Each pod comes back with another address, the cores with their disks, and finds the others
-        # in another way.
+        cluster_id = self.wait_for_cluster()
+        # Changing the discovery settings triggers a rolling update. Every replacement pod gets a
+        # new IP address; cores keep their volumes.
         kubectl(
             "set", "env", CORES, "QUORATE_CLUSTER__K8S__ADDRESS_TYPE=hostname",
             "QUORATE_CLUSTER__K8S__SUFFIX=svc.cluster.local.",
         )
-        assert self.wait_for_all() == cluster, "this is another cluster"
+        assert self.wait_for_cluster() == cluster_id, "cluster ID changed after updating cores"
         kubectl(
             "set", "env", REPLICANTS, "QUORATE_CLUSTER__DNS__RECORD_TYPE=srv",
             f"QUORATE_CLUSTER__DNS__NAME=_transport._udp.{DOMAIN}",
         )
-        assert self.wait_for_all() == cluster, "this is another cluster"
-        wait_until("the last core has met the others", self.has_met_others, self.explain)
+        assert self.wait_for_cluster() == cluster_id, "cluster ID changed after updating replicants"
+        wait_until(
+            "quorate-core-2 has discovered the other cores by hostname",
+            self.has_discovered_other_cores, self.diagnostics,
+        )
 
-    def wait_for_all(self):
-        """The cluster that all pods are in, once they are ready."""
+    def wait_for_cluster(self):
+        """Waits for both workloads to roll out and returns the cluster ID."""
         for workload in [CORES, REPLICANTS]:
-            wait_until(f"{workload} is there", lambda: self.is_there(workload), self.explain)
-        status = json.loads(self.ask("quorate-core-0", "status", "--json"))
+            wait_until(
+                f"{workload} is rolled out", lambda: self.poll_rollout(workload), self.diagnostics
+            )
+        status = json.loads(self.cluster_command("quorate-core-0", "status", "--json"))
         print("Kubernetes:", {node["name"]: node["state"] for node in status["nodes"]})
         return status["cluster_id"]
 
-    def is_there(self, workload):
-        self.machine.tend()
-        it = self.control.get(workload)
-        status, wanted = it["status"], it["spec"]["replicas"]
+    def poll_rollout(self, workload):
+        """Lets the kubelet sync its pods, then returns whether the rollout is complete."""
+        self.kubelet.sync_pods()
+        resource = self.control_plane.get(workload)
+        status, desired = resource["status"], resource["spec"]["replicas"]
         return (
-            status.get("observedGeneration") == it["metadata"]["generation"]
-            and status.get("updatedReplicas") == status.get("readyReplicas") == wanted
-            and status.get("replicas") == wanted
+            status.get("observedGeneration") == resource["metadata"]["generation"]
+            and status.get("updatedReplicas") == status.get("readyReplicas") == desired
+            and status.get("replicas") == desired
         )
 
-    def has_met_others(self):
-        status = self.ask("quorate-core-2", "discovery", "status")
-        names = ["quorate-core-0", "quorate-core-1"]
-        return all(f"{it}.{DOMAIN}.:4370  {it}@{it}.{DOMAIN}, in the" in status for it in names)
+    def has_discovered_other_cores(self):
+        status = self.cluster_command("quorate-core-2", "discovery", "status")
+        return all(
+            f"{name}.{DOMAIN}.:4370  {name}@{name}.{DOMAIN}, member of cluster" in status
+            for name in ["quorate-core-0", "quorate-core-1"]
+        )
 
-    def ask(self, pod, *words):
-        """What that node answers to a command about its cluster, in its own container."""
-        [pod] = [it for it in self.machine.pods.values() if it.name == pod]
-        ended = pod.execute(PROGRAM, "cluster", *words)
-        assert ended.returncode == 0, ended
-        return ended.stdout
+    def cluster_command(self, pod_name, *args):
+        """Runs `quorate cluster ARGS` in the pod's container and returns its stdout."""
+        [pod] = [pod for pod in self.kubelet.pods.values() if pod.name == pod_name]
+        result = pod.execute(BINARY_PATH, "cluster", *args)
+        assert result.returncode == 0, result
+        return result.stdout
 
-    def explain(self):
-        return self.control.kubectl("get", "pods,endpointslices") + self.machine.logs()
+    def diagnostics(self):
+        return self.control_plane.kubectl("get", "pods,endpointslices") + self.kubelet.logs()

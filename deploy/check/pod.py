@@ -1,129 +1,135 @@
-"""A pod with one container, on a host of its own."""
+"""Runs a single-container pod with runc, in its own network namespace."""
 
 import json
 import re
 
-from tools import DEPLOY, end, spawn, try_to
+from util import DEPLOY, spawn, stop_process, try_run
 from volumes import Volumes
 
-PROGRAM = "/usr/local/bin/quorate"
-# The image has nothing but our program. The one that is tried here needs a C library.
-LIBRARIES = {"lib": "usr/lib", "lib64": "usr/lib64"}
+BINARY_PATH = "/usr/local/bin/quorate"
+# The real image contains only a static binary. The binary under test is dynamically linked, so
+# the host's library directories are mounted into the container. Maps symlink to target.
+LIBRARY_DIRS = {"lib": "usr/lib", "lib64": "usr/lib64"}
 
 
 class Pod:
-    def __init__(self, machine, pod, host):
-        self.machine, self.control, self.host = machine, machine.control, host
+    def __init__(self, kubelet, pod, host):
+        self.kubelet, self.control_plane, self.host = kubelet, kubelet.control_plane, host
         self.name, self.spec = pod["metadata"]["name"], pod["spec"]
         [self.container] = self.spec["containers"]
-        self.home = machine.home / host
-        self.log = self.home / "log"
+        self.workdir = kubelet.workdir / host
+        self.log = self.workdir / "log"
         self.process = self.address = self.was_ready = None
 
     def start(self):
-        lan = self.control.lan
-        self.address = lan.add(self.host)
-        # Pods reach services by way of their machine.
-        lan.set_up(self.host, f"route add default via {self.control.address}")
-        self.home.mkdir()
-        (self.home / "config.json").write_text(json.dumps(self.describe()))
-        container = lan.space(self.host)
-        # Of use if it had to be killed: the container outlives that.
-        self.machine.ends.callback(try_to, "runc", "delete", "--force", container)
-        command = ["runc", "run", "--bundle", self.home, container]
-        self.process = spawn(self.machine.ends, self.log, command)
-        self.report()
+        network = self.control_plane.network
+        self.address = network.add_host(self.host)
+        # Route service IPs, such as the API server's, to the control plane host.
+        network.ip(self.host, f"route add default via {self.control_plane.address}")
+        self.workdir.mkdir()
+        (self.workdir / "config.json").write_text(json.dumps(self.oci_spec()))
+        container = network.namespace(self.host)
+        # If `runc run` has to be killed, the container keeps running and must be deleted.
+        self.kubelet.cleanup.callback(try_run, "runc", "delete", "--force", container)
+        command = ["runc", "run", "--bundle", self.workdir, container]
+        self.process = spawn(self.kubelet.cleanup, self.log, command)
+        self.report_status()
 
-    def describe(self):
-        """The container, as runtimes want to be told of it."""
-        user, rights = self.spec["securityContext"], self.container["securityContext"]
-        assert rights["capabilities"] == {"drop": ["ALL"]}
-        image, root = read_dockerfile(), self.home / "root"
+    def oci_spec(self):
+        """Creates the root directory and returns the OCI runtime configuration for runc."""
+        pod_security = self.spec["securityContext"]
+        container_security = self.container["securityContext"]
+        assert container_security["capabilities"] == {"drop": ["ALL"]}
+        image, root = read_dockerfile(), self.workdir / "root"
         root.mkdir()
-        for link, target in LIBRARIES.items():
+        for link, target in LIBRARY_DIRS.items():
             (root / link).symlink_to(target)
-        space = f"/run/netns/{self.control.lan.space(self.host)}"
+        netns = f"/run/netns/{self.control_plane.network.namespace(self.host)}"
         return {
             "ociVersion": "1.0.0",
             "hostname": self.name,
-            "root": {"path": str(root), "readonly": rights["readOnlyRootFilesystem"]},
+            "root": {"path": str(root), "readonly": container_security["readOnlyRootFilesystem"]},
             "process": {
                 "args": image["ENTRYPOINT"] + image["CMD"],
                 "env": [f"{name}={value}" for name, value in self.environment(image).items()],
                 "cwd": "/",
                 "user": {
-                    "uid": user["runAsUser"], "gid": user["runAsGroup"],
-                    "additionalGids": [user["fsGroup"]],
+                    "uid": pod_security["runAsUser"], "gid": pod_security["runAsGroup"],
+                    "additionalGids": [pod_security["fsGroup"]],
                 },
                 "capabilities": {},
-                "noNewPrivileges": not rights["allowPrivilegeEscalation"],
+                "noNewPrivileges": not container_security["allowPrivilegeEscalation"],
             },
             "mounts": self.mounts(),
             "linux": {"namespaces": [
                 {"type": "mount"}, {"type": "pid"}, {"type": "ipc"}, {"type": "uts"},
-                {"type": "network", "path": space},
+                {"type": "network", "path": netns},
             ]},
         }
 
     def environment(self, image):
+        """Merges the image's and the pod's variables, resolving `$(VAR)` and `fieldRef`."""
         fields = {
             "metadata.name": self.name, "metadata.namespace": "default",
             "status.podIP": self.address,
         }
-        known = dict(image["ENV"])
+        env = dict(image["ENV"])
         for variable in self.container["env"]:
             if "value" in variable:
-                value = re.sub(r"\$\((\w+)\)", lambda it: known[it[1]], variable["value"])
+                value = re.sub(r"\$\((\w+)\)", lambda match: env[match[1]], variable["value"])
             else:
                 value = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
-            known[variable["name"]] = value
-        return known
+            env[variable["name"]] = value
+        return env
 
     def mounts(self):
-        resolv = self.home / "resolv.conf"
+        resolv = self.workdir / "resolv.conf"
         resolv.write_text(
-            f"nameserver {self.control.address}\n"
+            f"nameserver {self.control_plane.address}\n"
             "search default.svc.cluster.local svc.cluster.local cluster.local\n"
             "options ndots:5\n"
         )
         mounts = [
             {"destination": "/proc", "type": "proc", "source": "proc"},
             {"destination": "/dev", "type": "tmpfs", "source": "tmpfs"},
-            *(bind(f"/{place}", f"/{place}") for place in LIBRARIES.values()),
-            bind(self.machine.binary, PROGRAM),
-            bind(resolv, "/etc/resolv.conf"),
+            *(bind_mount(f"/{path}", f"/{path}") for path in LIBRARY_DIRS.values()),
+            bind_mount(self.kubelet.binary, BINARY_PATH),
+            bind_mount(resolv, "/etc/resolv.conf"),
         ]
         volumes = Volumes(self)
         for mount in self.container["volumeMounts"]:
             mode = "ro" if mount.get("readOnly") else "rw"
-            mounts.append(bind(volumes.place(mount["name"]), mount["mountPath"], mode))
+            mounts.append(bind_mount(volumes.prepare(mount["name"]), mount["mountPath"], mode))
         return mounts
 
-    def report(self):
-        """Says where it is, and whether it is ready by the probe of its container."""
+    def report_status(self):
+        """Runs the readiness probe and, if the result changed, updates the pod's status."""
         probe = self.container["readinessProbe"]["exec"]["command"]
+        # The first report is always "not ready", because the container may not exist yet.
         is_ready = self.was_ready is not None and self.execute(*probe).returncode == 0
         if is_ready == self.was_ready:
             return
         self.was_ready = is_ready
-        conditions = [{"type": it, "status": str(is_ready)} for it in ["Ready", "ContainersReady"]]
+        conditions = [
+            {"type": kind, "status": str(is_ready)} for kind in ["Ready", "ContainersReady"]
+        ]
         status = {"status": {
             "phase": "Running", "podIP": self.address, "podIPs": [{"ip": self.address}],
             "conditions": conditions,
         }}
-        self.control.kubectl(
+        self.control_plane.kubectl(
             "patch", "pod", self.name, "--subresource=status", f"--patch={json.dumps(status)}"
         )
 
     def execute(self, *command):
-        return try_to("runc", "exec", self.control.lan.space(self.host), *command)
+        return try_run("runc", "exec", self.control_plane.network.namespace(self.host), *command)
 
     def stop(self):
-        end(self.process)
-        self.control.lan.remove(self.host)
+        stop_process(self.process)
+        self.control_plane.network.remove_host(self.host)
 
 
-def bind(source, destination, mode="ro"):
+def bind_mount(source, destination, mode="ro"):
     return {
         "type": "bind", "source": str(source), "destination": destination,
         "options": ["bind", mode],
@@ -131,10 +137,11 @@ def bind(source, destination, mode="ro"):
 
 
 def read_dockerfile():
-    """What the image says of how it is run."""
+    """Returns the image's ENTRYPOINT, CMD and ENV."""
     lines = (DEPLOY / "docker/Dockerfile").read_text().splitlines()
-    said = dict(line.split(" ", 1) for line in lines if " " in line)
+    instructions = dict(line.split(" ", 1) for line in lines if " " in line)
     return {
-        "ENTRYPOINT": json.loads(said["ENTRYPOINT"]), "CMD": json.loads(said["CMD"]),
-        "ENV": dict(word.split("=", 1) for word in said["ENV"].split()),
+        "ENTRYPOINT": json.loads(instructions["ENTRYPOINT"]),
+        "CMD": json.loads(instructions["CMD"]),
+        "ENV": dict(pair.split("=", 1) for pair in instructions["ENV"].split()),
     }

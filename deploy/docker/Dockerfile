@@ -1,12 +1,13 @@
 # syntax=docker/dockerfile:1
-# From the root of the repository:
+# Builds an image that contains only the statically linked `quorate` binary.
+# Run from the repository root:
 #   docker build -f deploy/docker/Dockerfile -t quorate .
 
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-# Linked to nothing: the image needs no C library, and no shell. That of glibc is quicker than musl's
-# where many threads ask for memory.
+# Link statically so that the image needs no C library. Use glibc rather than musl, because its
+# allocator is faster under multithreaded load.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
     host=$(rustc -vV | sed -n 's/^host: //p') \
@@ -19,7 +20,7 @@ FROM scratch
 COPY --from=build /image /
 USER 10001:10001
 ENV PATH=/usr/local/bin QUORATE_NODE__DATA_DIR=/var/lib/quorate/data
-# Transport between nodes, then MQTT over TCP.
+# 4370: QUIC between nodes. 1883: MQTT.
 EXPOSE 4370/udp 1883/tcp
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/local/bin/quorate"]

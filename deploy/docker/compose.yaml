@@ -1,10 +1,12 @@
-# Three cores and two replicants on one Docker host:
+# Runs a Quorate cluster on one Docker host: three cores, which store the cluster state, and two
+# replicants, which serve MQTT clients. The cookie is the shared secret that admits nodes.
+# Run from the repository root:
 #
 #   openssl rand -hex 32 > deploy/docker/cookie
 #   docker build -f deploy/docker/Dockerfile -t quorate .
 #   docker compose -f deploy/docker/compose.yaml up
 #
-# MQTT clients find the replicants at the ports 1883 and 1884.
+# MQTT clients connect to host ports 1883 and 1884. See docs/guides/deploy.md.
 name: quorate
 
 x-node: &node

@@ -1,4 +1,8 @@
-# The cores: three that form one cluster at their first start, and keep what it knows.
+# The core nodes: a StatefulSet that stores the cluster state and replicates it with Raft.
+# The cores form the cluster on their first start.
+# Create the Secret quorate-cookie before applying this file; see docs/guides/deploy.md.
+#
+# Must match the output of deploy/helm/quorate with default values; deploy/check verifies this.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -8,7 +12,8 @@ metadata:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/component: core
 ---
-# To find each other, and to remember that the cluster was formed.
+# Cores discover each other through EndpointSlices, and create a Lease to record that the cluster
+# was formed.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -41,8 +46,8 @@ subjects:
   - kind: ServiceAccount
     name: quorate-core
 ---
-# Gives each core a name, and leads replicants to them. Cores are ready when they are one cluster,
-# and find each other before that.
+# Headless Service: gives each core a stable DNS name and lets replicants discover the cores.
+# It publishes unready pods because cores must discover each other before they can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -88,7 +93,7 @@ metadata:
 spec:
   serviceName: quorate-cores
   replicas: 3
-  # They wait for each other at the first start.
+  # Start all pods at once: during bootstrap, no core is ready until the others are running.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -109,8 +114,8 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # Not again when there is something in the volume: the node does not start in a directory that a
-        # group may write to.
+        # The default policy makes the whole volume group-writable on every pod start, and the node
+        # refuses to start with a group-writable data directory.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       affinity:
@@ -151,7 +156,8 @@ spec:
               value: $(POD_NAME)@$(POD_NAME).quorate-cores.$(POD_NAMESPACE).svc.cluster.local
             - name: QUORATE_NODE__ROLES
               value: core
-            # The cluster learns at once when it changes. DNS goes on with the former one for half a minute.
+            # Advertise the pod IP rather than a DNS name: the cluster learns a new IP immediately,
+            # while DNS can return the old one for 30 seconds.
             - name: QUORATE_TRANSPORT__ADVERTISE
               value: "[$(POD_IP)]:4370"
           ports:

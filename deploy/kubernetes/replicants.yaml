@@ -1,5 +1,7 @@
-# The replicants: as many as the clients need. They keep nothing, and need no rights: DNS leads them
-# to the cores.
+# The replicant nodes: a Deployment that serves MQTT clients and can be scaled with the load.
+# Replicants discover the cores through DNS and need no persistent storage or Kubernetes API access.
+#
+# Must match the output of deploy/helm/quorate with default values; deploy/check verifies this.
 apiVersion: v1
 kind: Service
 metadata:
@@ -97,7 +99,8 @@ spec:
               value: $(POD_NAME)@$(POD_NAME)
             - name: QUORATE_NODE__ROLES
               value: replicant
-            # The cluster learns at once when it changes. DNS goes on with the former one for half a minute.
+            # Advertise the pod IP rather than a DNS name: the cluster learns a new IP immediately,
+            # while DNS can return the old one for 30 seconds.
             - name: QUORATE_TRANSPORT__ADVERTISE
               value: "[$(POD_IP)]:4370"
           ports:

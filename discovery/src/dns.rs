@@ -1,5 +1,7 @@
-//! `dns`: cores are what a name stands for. A name that does not exist yet is an answer; a server
-//! that cannot say is none.
+//! The `dns` discovery strategy: resolves a name's A, AAAA or SRV records to core addresses.
+//!
+//! A name without records is a successful, empty result. A failing name server is an error, so the
+//! caller keeps its previous addresses.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,21 +16,21 @@ use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{self, RData};
 use tokio::sync::Mutex;
 
-use crate::fault::Fault;
-use crate::strategy::{Findings, Strategy};
+use crate::error::DiscoveryError;
+use crate::strategy::{LookupResult, Strategy};
 
-/// However long a server says that an answer holds: cores that start now are to be found now.
-const LONGEST_ANSWER: Duration = Duration::from_secs(5);
-const LONGEST_ABSENCE: Duration = Duration::from_secs(1);
-const SERVER: Duration = Duration::from_secs(2);
+/// Caps the TTL of cached records so that newly started cores are found promptly.
+const MAX_POSITIVE_TTL: Duration = Duration::from_secs(5);
+const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsConfig {
     pub name: String,
     pub record_type: RecordType,
-    /// Of the cores, where the records do not say.
+    /// Transport port of the cores, used with A and AAAA records.
     pub port: u16,
-    /// To be asked instead of those of the machine.
+    /// Name servers to query. If empty, the system's are used.
     pub servers: Vec<SocketAddr>,
 }
 
@@ -41,7 +43,8 @@ pub enum RecordType {
 
 pub struct Dns {
     config: DnsConfig,
-    /// None until it is needed, and after a failure: the machine may have other servers by then.
+    /// Created on first use and dropped after a failure, to pick up changes to the system's name
+    /// servers.
     resolver: Mutex<Option<TokioResolver>>,
 }
 
@@ -53,32 +56,33 @@ impl Dns {
         }
     }
 
-    async fn look_up(&self) -> Result<Findings, Fault> {
-        let mut kept = self.resolver.lock().await;
-        let resolver = match kept.take() {
+    async fn resolve(&self) -> Result<LookupResult, DiscoveryError> {
+        let mut cached_resolver = self.resolver.lock().await;
+        let resolver = match cached_resolver.take() {
             Some(resolver) => resolver,
-            None => self.make_resolver().map_err(|error| {
-                Fault::new(format!("no name server can be asked: {error}"))
+            None => self.build_resolver().map_err(|error| {
+                DiscoveryError::new(format!("cannot create a DNS resolver: {error}"))
                     .with_hint("set cluster.dns.servers, or the servers in /etc/resolv.conf")
             })?,
         };
-        let found = resolver.lookup(self.absolute_name(), self.record()).await;
-        let findings = match found {
+        let result = resolver.lookup(self.query_name(), self.query_type()).await;
+        let discovered = match result {
             Ok(lookup) => {
                 let records = lookup.answers().iter().map(|record| record.data.clone());
-                self.places(&resolver, records.collect()).await
+                self.records_to_addresses(&resolver, records.collect())
+                    .await
             }
-            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => Findings {
-                places: Vec::new(),
-                remark: Some(self.absent(none.response_code)),
+            Err(NetError::Dns(DnsError::NoRecordsFound(no_records))) => LookupResult {
+                addresses: Vec::new(),
+                warning: Some(self.no_records_warning(no_records.response_code)),
             },
-            Err(error) => return Err(self.unanswered(&error)),
+            Err(error) => return Err(self.lookup_error(&error)),
         };
-        *kept = Some(resolver);
-        Ok(findings)
+        *cached_resolver = Some(resolver);
+        Ok(discovered)
     }
 
-    fn make_resolver(&self) -> Result<TokioResolver, NetError> {
+    fn build_resolver(&self) -> Result<TokioResolver, NetError> {
         let mut builder = match self.config.servers.as_slice() {
             [] => TokioResolver::builder_tokio()?,
             servers => {
@@ -88,27 +92,28 @@ impl Dns {
             }
         };
         let options: &mut ResolverOpts = builder.options_mut();
-        options.timeout = SERVER;
+        options.timeout = QUERY_TIMEOUT;
         options.attempts = 1;
         options.try_tcp_on_error = true;
-        options.positive_max_ttl = Some(LONGEST_ANSWER);
-        options.negative_max_ttl = Some(LONGEST_ABSENCE);
+        options.positive_max_ttl = Some(MAX_POSITIVE_TTL);
+        options.negative_max_ttl = Some(MAX_NEGATIVE_TTL);
         builder.build()
     }
 
-    /// One with a dot stands for itself. To others, the domains of the machine are appended: what
-    /// those say of a name that the right server cannot tell of would pass for an answer.
-    fn absolute_name(&self) -> String {
+    /// Makes a name that contains a dot fully qualified; only single-label names use the system's
+    /// search domains. Otherwise, when the right server fails, a negative response for a search
+    /// domain would be mistaken for "no cores".
+    fn query_name(&self) -> String {
         let name = &self.config.name;
-        let is_short = !name.contains('.') || name.ends_with('.');
-        if is_short {
+        let is_used_verbatim = !name.contains('.') || name.ends_with('.');
+        if is_used_verbatim {
             name.clone()
         } else {
             format!("{name}.")
         }
     }
 
-    const fn record(&self) -> rr::RecordType {
+    const fn query_type(&self) -> rr::RecordType {
         match self.config.record_type {
             RecordType::A => rr::RecordType::A,
             RecordType::Aaaa => rr::RecordType::AAAA,
@@ -116,83 +121,92 @@ impl Dns {
         }
     }
 
-    async fn places(&self, resolver: &TokioResolver, records: Vec<RData>) -> Findings {
-        let at = |ip: IpAddr| SocketAddr::new(ip, self.config.port).to_string();
-        let mut findings = Findings::default();
+    async fn records_to_addresses(
+        &self,
+        resolver: &TokioResolver,
+        records: Vec<RData>,
+    ) -> LookupResult {
+        let with_port = |ip: IpAddr| SocketAddr::new(ip, self.config.port).to_string();
+        let mut discovered = LookupResult::default();
         let mut targets = Vec::new();
         for record in records {
             match record {
-                RData::A(address) => findings.places.push(at(address.0.into())),
-                RData::AAAA(address) => findings.places.push(at(address.0.into())),
+                RData::A(address) => discovered.addresses.push(with_port(address.0.into())),
+                RData::AAAA(address) => discovered.addresses.push(with_port(address.0.into())),
                 RData::SRV(service) => targets.push((service.target, service.port)),
                 _ => {}
             }
         }
         let lookups = targets.into_iter().map(|(target, port)| async move {
-            let found = resolver.lookup_ip(target.clone()).await;
-            (target, port, found)
+            let result = resolver.lookup_ip(target.clone()).await;
+            (target, port, result)
         });
-        for (target, port, found) in join_all(lookups).await {
-            match found {
-                Ok(found) => findings
-                    .places
-                    .extend(found.iter().map(|ip| SocketAddr::new(ip, port).to_string())),
+        for (target, port, result) in join_all(lookups).await {
+            match result {
+                Ok(ips) => discovered
+                    .addresses
+                    .extend(ips.iter().map(|ip| SocketAddr::new(ip, port).to_string())),
                 Err(error) => {
-                    // Somebody may be there, and have a cluster.
+                    // Keep the unresolved target as a candidate: it may be a core that already
+                    // belongs to a cluster.
                     let target = target.to_utf8();
                     let target = target.trim_end_matches('.');
-                    findings.places.push(format!("{target}:{port}"));
-                    let why = match error {
+                    discovered.addresses.push(format!("{target}:{port}"));
+                    let reason = match error {
                         NetError::Dns(DnsError::NoRecordsFound(_)) => {
-                            "it has no address".to_owned()
+                            "no address records".to_owned()
                         }
                         error => error.to_string(),
                     };
-                    let what = format!("{target}, which {} names: {why}", self.config.name);
+                    let message = format!(
+                        "cannot resolve {target}, an SRV target of {}: {reason}",
+                        self.config.name
+                    );
                     let hint = "correct the SRV record, or give its target an address";
-                    findings.remark = Some(Fault::new(what).with_hint(hint));
+                    discovered.warning = Some(DiscoveryError::new(message).with_hint(hint));
                 }
             }
         }
-        findings
+        discovered
     }
 
-    fn absent(&self, code: ResponseCode) -> Fault {
-        let (name, record) = (&self.config.name, self.record());
+    fn no_records_warning(&self, code: ResponseCode) -> DiscoveryError {
+        let (name, record_type) = (&self.config.name, self.query_type());
         if code == ResponseCode::NXDomain {
-            return Fault::new(format!("the name {name} does not exist (NXDOMAIN)")).with_hint(
-                match self.config.record_type {
+            return DiscoveryError::new(format!("the name {name} does not exist (NXDOMAIN)"))
+                .with_hint(match self.config.record_type {
                     RecordType::Srv => {
                         "check cluster.dns.name; SRV names look like _quorate._udp.DOMAIN, and \
-                         Kubernetes has them for named ports alone"
+                         Kubernetes creates them only for named ports"
                     }
                     RecordType::A | RecordType::Aaaa => {
                         "check cluster.dns.name; a Service in Kubernetes needs clusterIP: None and \
                          publishNotReadyAddresses: true"
                     }
-                },
-            );
+                });
         }
-        Fault::new(format!(
-            "the name {name} exists and has no {record} records"
+        DiscoveryError::new(format!(
+            "the name {name} exists but has no {record_type} records"
         ))
         .with_hint("check cluster.dns.record_type")
     }
 
-    fn unanswered(&self, error: &NetError) -> Fault {
+    fn lookup_error(&self, error: &NetError) -> DiscoveryError {
         let name = &self.config.name;
         match error {
             NetError::Dns(DnsError::ResponseCode(code)) => {
-                Fault::new(format!("the name server cannot say what {name} is: {code}"))
-                    .with_hint("what was found before is kept; see the log of the name server")
+                DiscoveryError::new(format!("the name server failed to resolve {name}: {code}"))
+                    .with_hint(
+                        "previously discovered addresses stay in use; check the name server's log",
+                    )
             }
-            other => Fault::new(format!("no name server answers for {name}: {other}"))
+            other => DiscoveryError::new(format!("no name server responded for {name}: {other}"))
                 .with_hint("check cluster.dns.servers, or /etc/resolv.conf of this machine"),
         }
     }
 }
 
-/// Over TCP as well, for answers that are too long for UDP.
+/// Configures TCP as well as UDP, for responses that do not fit in a datagram.
 fn name_server(address: &SocketAddr) -> NameServerConfig {
     let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()];
     let connections = connections.map(|mut connection| {
@@ -207,7 +221,7 @@ impl Strategy for Dns {
         "dns"
     }
 
-    fn find(&self) -> BoxFuture<'_, Result<Findings, Fault>> {
-        self.look_up().boxed()
+    fn find(&self) -> BoxFuture<'_, Result<LookupResult, DiscoveryError>> {
+        self.resolve().boxed()
     }
 }

@@ -1,5 +1,5 @@
-//! Short questions over HTTP. Each has a connection of its own, and certificates are read anew for
-//! it: they are renewed while the node runs.
+//! A minimal HTTP/1.1 client for the etcd and Kubernetes APIs. Each request opens a new connection
+//! and rereads the certificates, which may be rotated while the node runs.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,12 +20,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// A page of a listing is some 100 kB.
-const MAX_ANSWER_BYTES: usize = 8 << 20;
-const CONNECT: Duration = Duration::from_secs(3);
-const ANSWER: Duration = Duration::from_secs(6);
+/// Generous: one page of a listing is about 100 kB.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Covers the TLS handshake, the request and the whole response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// `http://HOST:PORT` or `https://HOST:PORT`.
+/// An HTTP server, displayed as `http://HOST:PORT` or `https://HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
     pub is_tls: bool,
@@ -33,147 +34,164 @@ pub struct Server {
     pub port: u16,
 }
 
-/// What TLS needs, as PEM.
+/// PEM files for HTTPS connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct ClientTlsFiles {
+    /// The only trusted CAs; the system's root certificates are not used.
     pub ca: Option<PathBuf>,
-    /// What this side shows, and its key.
-    pub own: Option<(PathBuf, PathBuf)>,
+    /// The client's certificate chain and private key.
+    pub identity: Option<(PathBuf, PathBuf)>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Ask<'a> {
+pub(crate) struct HttpRequest<'a> {
     pub(crate) method: Method,
     pub(crate) path: &'a str,
-    /// With what it begins: a scheme, or nothing.
+    /// The complete `Authorization` header value, including the scheme if there is one.
     pub(crate) authorization: Option<String>,
     pub(crate) body: Vec<u8>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
 }
 
-/// Why there is no answer.
+/// Why a request produced no usable response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HttpError {
-    #[error("cannot connect to {server}: {why}")]
-    Unreachable { server: String, why: String },
-    #[error("{server} is not trusted: {why}")]
-    Tls { server: String, why: String },
-    #[error("cannot read {}: {why}", file.display())]
-    File { file: PathBuf, why: String },
-    #[error("{server} did not answer within {} s", ANSWER.as_secs())]
-    Silent { server: String },
-    #[error("{server} answered what cannot be used: {why}")]
-    Broken { server: String, why: String },
+    #[error("cannot connect to {server}: {reason}")]
+    Unreachable { server: String, reason: String },
+    #[error("TLS handshake with {server} failed: {reason}")]
+    Tls { server: String, reason: String },
+    #[error("cannot read {}: {reason}", file.display())]
+    File { file: PathBuf, reason: String },
+    #[error("{server} did not respond within {} s", RESPONSE_TIMEOUT.as_secs())]
+    Timeout { server: String },
+    #[error("invalid response from {server}: {reason}")]
+    InvalidResponse { server: String, reason: String },
 }
 
 impl Server {
-    pub(crate) async fn ask(&self, files: &Files, ask: Ask<'_>) -> Result<Answer, HttpError> {
-        let tls = self.is_tls.then(|| self.tls(files)).transpose()?;
+    pub(crate) async fn request(
+        &self,
+        files: &ClientTlsFiles,
+        request: HttpRequest<'_>,
+    ) -> Result<HttpResponse, HttpError> {
+        let tls = self.is_tls.then(|| self.tls_config(files)).transpose()?;
         let address = (self.host.as_str(), self.port);
-        let stream = timeout(CONNECT, TcpStream::connect(address)).await;
+        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
         let stream = stream
-            .map_err(|_| String::from("no answer"))
+            .map_err(|_| String::from("timed out"))
             .and_then(|stream| stream.map_err(|error| error.to_string()))
-            .map_err(|why| self.unreachable(why))?;
-        let answer = async {
+            .map_err(|reason| self.connect_error(reason))?;
+        let response = async {
             match tls {
-                None => self.exchange(stream, ask).await,
+                None => self.exchange(stream, request).await,
                 Some(config) => {
                     let name = ServerName::try_from(self.host.clone());
-                    let name = name.map_err(|error| self.distrusted(error))?;
+                    let name = name.map_err(|error| self.tls_error(error))?;
                     let connector = TlsConnector::from(Arc::new(config));
                     let stream = connector.connect(name, stream).await;
-                    let stream = stream.map_err(|error| self.distrusted(error))?;
-                    self.exchange(stream, ask).await
+                    let stream = stream.map_err(|error| self.tls_error(error))?;
+                    self.exchange(stream, request).await
                 }
             }
         };
-        let silent = |_| HttpError::Silent {
+        let timed_out = |_| HttpError::Timeout {
             server: self.to_string(),
         };
-        timeout(ANSWER, answer).await.map_err(silent)?
+        timeout(RESPONSE_TIMEOUT, response)
+            .await
+            .map_err(timed_out)?
     }
 
-    async fn exchange<S>(&self, stream: S, ask: Ask<'_>) -> Result<Answer, HttpError>
+    async fn exchange<S>(
+        &self,
+        stream: S,
+        request: HttpRequest<'_>,
+    ) -> Result<HttpResponse, HttpError>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let mut request = Request::builder()
-            .method(ask.method)
-            .uri(ask.path)
+        let mut builder = Request::builder()
+            .method(request.method)
+            .uri(request.path)
             .header(HOST, format!("{}:{}", self.bracketed_host(), self.port))
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/json");
-        if let Some(authorization) = ask.authorization {
-            request = request.header(AUTHORIZATION, authorization);
+        if let Some(authorization) = request.authorization {
+            builder = builder.header(AUTHORIZATION, authorization);
         }
-        let request = request.body(Full::<Bytes>::from(ask.body));
-        let request = request.map_err(|error| self.broken(error))?;
+        let message = builder.body(Full::<Bytes>::from(request.body));
+        let message = message.map_err(|error| self.invalid_response(error))?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = handshake.map_err(|error| self.broken(error))?;
-        let answer = async {
-            let response = sender.send_request(request).await;
-            let (head, body) = response.map_err(|error| self.broken(error))?.into_parts();
-            let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
-            Ok(Answer {
+        let (mut sender, connection) = handshake.map_err(|error| self.invalid_response(error))?;
+        let read_response = async {
+            let response = sender.send_request(message).await;
+            let (head, body) = response
+                .map_err(|error| self.invalid_response(error))?
+                .into_parts();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+            Ok(HttpResponse {
                 status: head.status,
-                body: body.map_err(|error| self.broken(error))?.to_bytes(),
+                body: body
+                    .map_err(|error| self.invalid_response(error))?
+                    .to_bytes(),
             })
         };
-        // It does the reading and writing; how it ends, the answer tells better.
-        let drive = async {
+        // The connection future performs the I/O. Its result is ignored because the response future
+        // reports failures more precisely.
+        let drive_connection = async {
             let _ = connection.await;
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            answer = answer => answer,
-            () = drive => Err(self.broken("the connection ended")),
+            response = read_response => response,
+            () = drive_connection => Err(self.invalid_response("connection closed")),
         }
     }
 
-    fn tls(&self, files: &Files) -> Result<ClientConfig, HttpError> {
+    fn tls_config(&self, files: &ClientTlsFiles) -> Result<ClientConfig, HttpError> {
         let mut roots = RootCertStore::empty();
         if let Some(ca) = &files.ca {
-            for certificate in certificates(ca)? {
+            for certificate in read_certificates(ca)? {
                 roots
                     .add(certificate)
-                    .map_err(|error| unreadable(ca, error))?;
+                    .map_err(|error| file_error(ca, error))?;
             }
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|error| self.distrusted(error))?
+            .map_err(|error| self.tls_error(error))?
             .with_root_certificates(roots);
-        let Some((chain, key)) = &files.own else {
+        let Some((chain, key)) = &files.identity else {
             return Ok(config.with_no_client_auth());
         };
-        let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
-        let config = config.with_client_auth_cert(certificates(chain)?, private);
-        config.map_err(|error| unreadable(chain, error))
+        let private_key =
+            PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, error))?;
+        let config = config.with_client_auth_cert(read_certificates(chain)?, private_key);
+        config.map_err(|error| file_error(chain, error))
     }
 
-    fn unreachable(&self, why: String) -> HttpError {
+    fn connect_error(&self, reason: String) -> HttpError {
         let server = self.to_string();
-        HttpError::Unreachable { server, why }
+        HttpError::Unreachable { server, reason }
     }
 
-    fn distrusted(&self, why: impl fmt::Display) -> HttpError {
+    fn tls_error(&self, reason: impl fmt::Display) -> HttpError {
         HttpError::Tls {
             server: self.to_string(),
-            why: why.to_string(),
+            reason: reason.to_string(),
         }
     }
 
-    pub(crate) fn broken(&self, why: impl fmt::Display) -> HttpError {
-        HttpError::Broken {
+    pub(crate) fn invalid_response(&self, reason: impl fmt::Display) -> HttpError {
+        HttpError::InvalidResponse {
             server: self.to_string(),
-            why: why.to_string(),
+            reason: reason.to_string(),
         }
     }
 
@@ -185,19 +203,21 @@ impl Server {
     }
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, HttpError> {
-    let found =
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, HttpError> {
+    let certificates =
         CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    match found {
-        Ok(found) if found.is_empty() => Err(unreadable(file, "there is no certificate in it")),
-        found => found.map_err(|error| unreadable(file, error)),
+    match certificates {
+        Ok(certificates) if certificates.is_empty() => {
+            Err(file_error(file, "no certificate found"))
+        }
+        certificates => certificates.map_err(|error| file_error(file, error)),
     }
 }
 
-pub(crate) fn unreadable(file: &Path, why: impl fmt::Display) -> HttpError {
+pub(crate) fn file_error(file: &Path, reason: impl fmt::Display) -> HttpError {
     HttpError::File {
         file: file.to_owned(),
-        why: why.to_string(),
+        reason: reason.to_string(),
     }
 }
 

@@ -1,32 +1,35 @@
-//! Finds addresses where cores may be, and nothing else: who is in the cluster, its Raft log alone
-//! says.
+//! Discovers the addresses of a Quorate cluster's cores (its Raft members).
 //!
-//! ```text
-//! Search: again and again, with pauses ── Strategy ── fixed, dns, mcast, etcd, k8s
-//!    |                                       |
-//!    | places, for the node to ask           `── cores tell the others where they are
-//!    `── status, for people
-//! ```
+//! Discovery only supplies candidate addresses. Membership is decided by the Raft log alone.
 //!
-//! A strategy that has no answer changes nothing: what was found before stays.
+//! A [`Search`] polls one [`Strategy`] in the background and publishes the results. A failed lookup
+//! leaves the previous addresses in place.
+//!
+//! | Module | Responsibility |
+//! | --- | --- |
+//! | `search`, `interval` | The polling task and its schedule. |
+//! | `strategy`, `error` | The trait that strategies implement, and their error type. |
+//! | `static_seeds`, `dns`, `k8s` | Strategies that read a list maintained elsewhere. |
+//! | `mcast`, `etcd` | Strategies in which each core registers itself. |
+//! | `http` | The HTTP client for etcd and Kubernetes. |
 
 mod dns;
+mod error;
 mod etcd;
-mod fault;
-mod fixed;
 mod http;
+mod interval;
 mod k8s;
 mod mcast;
-mod pace;
 mod search;
+mod static_seeds;
 mod strategy;
 
 pub use dns::{Dns, DnsConfig, RecordType};
+pub use error::DiscoveryError;
 pub use etcd::{Etcd, EtcdConfig};
-pub use fault::Fault;
-pub use fixed::Fixed;
-pub use http::{Files, Server};
+pub use http::{ClientTlsFiles, Server};
 pub use k8s::{AddressType, K8s, K8sConfig};
 pub use mcast::{Mcast, McastConfig};
 pub use search::{Search, SearchStatus};
-pub use strategy::{Findings, Own, Strategy};
+pub use static_seeds::StaticSeeds;
+pub use strategy::{LocalCore, LookupResult, Strategy};

@@ -1,4 +1,7 @@
-//! A search that goes on for as long as the node runs.
+//! The background task that polls a discovery strategy for core addresses and publishes the latest
+//! result. While enabled, it also keeps the local core registered with the strategy.
+//!
+//! A failed lookup never discards the addresses found earlier.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,17 +10,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::fault::Fault;
-use crate::pace;
-use crate::strategy::{Findings, Strategy};
+use crate::error::DiscoveryError;
+use crate::interval;
+use crate::strategy::{LookupResult, Strategy};
 
-/// For one search.
-const PATIENCE: Duration = Duration::from_secs(10);
-const FAREWELL: Duration = Duration::from_secs(2);
-/// What is more is not asked: it would take too long, and too much memory.
-const MOST_PLACES: usize = 1_000;
+/// Timeout for one lookup or cluster claim.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Further addresses are dropped: probing them would take too much time and memory.
+const MAX_ADDRESSES: usize = 1_000;
 
-/// Clones share the search. Ends with [`Search::shutdown`].
+/// A cloneable handle to the discovery task, which runs until [`Search::shutdown`].
 #[derive(Clone)]
 pub struct Search {
     shared: Arc<Shared>,
@@ -25,214 +28,217 @@ pub struct Search {
 
 struct Shared {
     strategy: Arc<dyn Strategy>,
-    places: watch::Sender<Option<Vec<String>>>,
+    addresses: watch::Sender<Option<Vec<String>>>,
     is_enabled: watch::Sender<bool>,
-    /// The node is in its cluster, and there is no hurry.
-    is_settled: watch::Sender<bool>,
+    /// Whether the node is in a cluster, in which case lookups are less frequent.
+    is_joined: watch::Sender<bool>,
     is_stopping: watch::Sender<bool>,
-    last: Mutex<Last>,
+    state: Mutex<LookupState>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Last {
-    answer: Option<Instant>,
-    has_surplus: bool,
-    fault: Option<Fault>,
-    failures: u32,
+struct LookupState {
+    last_success: Option<Instant>,
+    is_truncated: bool,
+    error: Option<DiscoveryError>,
+    consecutive_failures: u32,
 }
 
-/// How a search stands, for people.
+/// A snapshot of the discovery task's state, for status output and health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SearchStatus {
     pub strategy: &'static str,
     pub is_enabled: bool,
-    /// None before the first answer.
-    pub places: Option<Vec<String>>,
-    pub answered_before: Option<Duration>,
-    /// Why the last search found nothing, or less than it could.
-    pub fault: Option<Fault>,
+    /// `None` until the first successful lookup.
+    pub addresses: Option<Vec<String>>,
+    pub since_last_success: Option<Duration>,
+    /// Why the last lookup failed or may be incomplete.
+    pub error: Option<DiscoveryError>,
 }
 
 impl Search {
-    /// `lots` spreads the searches of nodes that start together.
+    /// Spawns the task. `random` provides jitter for the lookup interval.
     pub fn start(
         strategy: Arc<dyn Strategy>,
         is_enabled: bool,
-        lots: impl FnMut() -> u64 + Send + 'static,
+        random: impl FnMut() -> u64 + Send + 'static,
     ) -> Self {
         let shared = Arc::new(Shared {
             strategy,
-            places: watch::Sender::default(),
+            addresses: watch::Sender::default(),
             is_enabled: watch::Sender::new(is_enabled),
-            is_settled: watch::Sender::new(false),
+            is_joined: watch::Sender::new(false),
             is_stopping: watch::Sender::new(false),
-            last: Mutex::default(),
+            state: Mutex::default(),
             task: Mutex::default(),
         });
-        let task = tokio::spawn(run(Arc::clone(&shared), lots));
-        *locked(&shared.task) = Some(task);
+        let task = tokio::spawn(run(Arc::clone(&shared), random));
+        *lock(&shared.task) = Some(task);
         Self { shared }
     }
 
-    /// Where cores may be; none while nobody looks, and before the first answer.
-    pub fn places(&self) -> watch::Receiver<Option<Vec<String>>> {
-        self.shared.places.subscribe()
+    /// Watches the candidate core addresses (`host:port`). The value is `None` while discovery is
+    /// disabled and until the first successful lookup.
+    pub fn addresses(&self) -> watch::Receiver<Option<Vec<String>>> {
+        self.shared.addresses.subscribe()
     }
 
     pub fn set_enabled(&self, is_enabled: bool) {
         self.shared.is_enabled.send_replace(is_enabled);
     }
 
-    pub fn set_settled(&self, is_settled: bool) {
-        self.shared.is_settled.send_if_modified(|it| {
-            let is_news = *it != is_settled;
-            *it = is_settled;
-            is_news
+    /// Tells the task whether the node is in a cluster. A change triggers an immediate lookup.
+    pub fn set_joined(&self, is_joined: bool) {
+        self.shared.is_joined.send_if_modified(|value| {
+            let is_changed = *value != is_joined;
+            *value = is_joined;
+            is_changed
         });
     }
 
-    /// Whether what is claimed lasts.
-    pub fn remembers(&self) -> bool {
-        self.shared.strategy.remembers()
+    /// Whether the strategy durably records which cluster was formed.
+    pub fn has_durable_claims(&self) -> bool {
+        self.shared.strategy.has_durable_claims()
     }
 
-    pub async fn claim(&self, cluster: String) -> Result<(), Fault> {
-        let claimed = timeout(PATIENCE, self.shared.strategy.claim(cluster)).await;
-        claimed.unwrap_or_else(|_| Err(silent(self.shared.strategy.name())))
+    /// Claims the right to form the cluster with ID `cluster`; see [`Strategy::claim_cluster`].
+    pub async fn claim_cluster(&self, cluster: String) -> Result<(), DiscoveryError> {
+        let result = timeout(REQUEST_TIMEOUT, self.shared.strategy.claim_cluster(cluster)).await;
+        result.unwrap_or_else(|_| Err(timeout_error(self.shared.strategy.name())))
     }
 
-    /// Whether there may be cores that are not looked at, as too many addresses were found.
-    pub fn has_surplus(&self) -> bool {
-        locked(&self.shared.last).has_surplus
+    /// Whether the last result exceeded the address limit, so that some cores may be missing from
+    /// it.
+    pub fn is_truncated(&self) -> bool {
+        lock(&self.shared.state).is_truncated
     }
 
     pub fn status(&self) -> SearchStatus {
-        let last = locked(&self.shared.last).clone();
+        let state = lock(&self.shared.state).clone();
         SearchStatus {
             strategy: self.shared.strategy.name(),
             is_enabled: *self.shared.is_enabled.borrow(),
-            places: self.shared.places.borrow().clone(),
-            answered_before: last.answer.map(|at| at.elapsed()),
-            fault: last.fault,
+            addresses: self.shared.addresses.borrow().clone(),
+            since_last_success: state.last_success.map(|instant| instant.elapsed()),
+            error: state.error,
         }
     }
 
-    /// Others do not find this node any more.
+    /// Stops the task and deregisters the local core.
     pub async fn shutdown(&self) {
         self.shared.is_stopping.send_replace(true);
-        let task = locked(&self.shared.task).take();
+        let task = lock(&self.shared.task).take();
         if let Some(task) = task {
-            // What it ended with was said by it.
+            // The panic hook has already reported any panic in the task.
             let _ = task.await;
         }
     }
 }
 
-async fn run(shared: Arc<Shared>, mut lots: impl FnMut() -> u64) {
+async fn run(shared: Arc<Shared>, mut random: impl FnMut() -> u64) {
     let mut enabled = shared.is_enabled.subscribe();
     let mut stopping = shared.is_stopping.subscribe();
     loop {
         tokio::select! {
             biased;
-            // A closed channel would mean that nobody needs it any more.
-            _ = stopping.wait_for(|it| *it) => return,
-            _ = enabled.wait_for(|it| *it) => {}
+            // `wait_for` cannot fail here: `shared` keeps the senders alive.
+            _ = stopping.wait_for(|value| *value) => return,
+            _ = enabled.wait_for(|value| *value) => {}
         }
-        let is_over = tokio::select! {
+        let should_stop = tokio::select! {
             biased;
-            _ = stopping.wait_for(|it| *it) => true,
-            _ = enabled.wait_for(|it| !*it) => false,
-            () = shared.strategy.announce() => false,
-            () = search(&shared, &mut lots) => false,
+            _ = stopping.wait_for(|value| *value) => true,
+            _ = enabled.wait_for(|value| !*value) => false,
+            () = shared.strategy.register() => false,
+            () = poll_strategy(&shared, &mut random) => false,
         };
-        shared.places.send_replace(None);
-        *locked(&shared.last) = Last::default();
-        // It is for others alone, who notice in time by themselves.
-        let _ = timeout(FAREWELL, shared.strategy.withdraw()).await;
-        if is_over {
+        shared.addresses.send_replace(None);
+        *lock(&shared.state) = LookupState::default();
+        // Best effort: a stale registration expires by itself.
+        let _ = timeout(DEREGISTER_TIMEOUT, shared.strategy.deregister()).await;
+        if should_stop {
             return;
         }
     }
 }
 
-async fn search(shared: &Shared, lots: &mut impl FnMut() -> u64) {
-    let mut settled = shared.is_settled.subscribe();
+async fn poll_strategy(shared: &Shared, random: &mut impl FnMut() -> u64) {
+    let mut joined = shared.is_joined.subscribe();
     loop {
-        let found = timeout(PATIENCE, shared.strategy.find()).await;
-        let found = found.unwrap_or_else(|_| Err(silent(shared.strategy.name())));
-        let failures = shared.take(found);
-        let is_settled = *settled.borrow_and_update();
+        let result = timeout(REQUEST_TIMEOUT, shared.strategy.find()).await;
+        let result = result.unwrap_or_else(|_| Err(timeout_error(shared.strategy.name())));
+        let failures = shared.record_lookup(result);
+        let is_joined = *joined.borrow_and_update();
         tokio::select! {
             biased;
-            () = tokio::time::sleep(pace::pause(is_settled, failures, lots())) => {}
-            _ = settled.changed() => {}
+            () = tokio::time::sleep(interval::next_delay(is_joined, failures, random())) => {}
+            _ = joined.changed() => {}
         }
     }
 }
 
-fn silent(strategy: &str) -> Fault {
-    let seconds = PATIENCE.as_secs();
-    Fault::new(format!("{strategy}: no answer within {seconds} s"))
-        .with_hint("check that what it asks can be reached from this machine")
+fn timeout_error(strategy: &str) -> DiscoveryError {
+    let seconds = REQUEST_TIMEOUT.as_secs();
+    DiscoveryError::new(format!("{strategy}: no response within {seconds} s"))
+        .with_hint("check that the discovery service is reachable from this machine")
 }
 
 impl Shared {
-    /// How often in a row it has failed.
-    fn take(&self, found: Result<Findings, Fault>) -> u32 {
-        let mut last = locked(&self.last);
-        let fault = match found {
-            Ok(findings) => {
-                last.answer = Some(Instant::now());
-                last.failures = 0;
-                let (places, surplus) = some_of(findings.places);
-                last.has_surplus = surplus.is_some();
-                self.places.send_if_modified(|known| {
-                    let is_news = known.as_ref() != Some(&places);
-                    *known = Some(places);
-                    is_news
+    /// Publishes the result of a lookup, logs any change in the error state and returns the number
+    /// of consecutive failures.
+    fn record_lookup(&self, result: Result<LookupResult, DiscoveryError>) -> u32 {
+        let mut state = lock(&self.state);
+        let error = match result {
+            Ok(discovered) => {
+                state.last_success = Some(Instant::now());
+                state.consecutive_failures = 0;
+                let (addresses, truncation_warning) = normalize(discovered.addresses);
+                state.is_truncated = truncation_warning.is_some();
+                self.addresses.send_if_modified(|current| {
+                    let is_changed = current.as_ref() != Some(&addresses);
+                    *current = Some(addresses);
+                    is_changed
                 });
-                surplus.or(findings.remark)
+                truncation_warning.or(discovered.warning)
             }
-            Err(fault) => {
-                last.failures = last.failures.saturating_add(1);
-                Some(fault)
+            Err(error) => {
+                state.consecutive_failures = state.consecutive_failures.saturating_add(1);
+                Some(error)
             }
         };
-        if last.fault != fault {
-            match &fault {
-                Some(fault) => tracing::warn!(
+        if state.error != error {
+            match &error {
+                Some(error) => tracing::warn!(
                     strategy = self.strategy.name(),
-                    hint = fault.hint,
-                    "the search for cores: {fault}"
+                    hint = error.hint,
+                    "core discovery problem: {error}"
                 ),
-                None => tracing::info!(
-                    strategy = self.strategy.name(),
-                    "the search for cores works again"
-                ),
+                None => tracing::info!(strategy = self.strategy.name(), "core discovery recovered"),
             }
-            last.fault = fault;
+            state.error = error;
         }
-        last.failures
+        state.consecutive_failures
     }
 }
 
-/// Each once, in an order of their own: which of them comes first says nothing.
-fn some_of(mut places: Vec<String>) -> (Vec<String>, Option<Fault>) {
-    places.sort_unstable();
-    places.dedup();
-    let count = places.len();
-    places.truncate(MOST_PLACES);
-    let surplus = (count > MOST_PLACES).then(|| {
-        Fault::new(format!(
-            "{count} addresses were found, and {MOST_PLACES} of them are looked at"
+/// Sorts, deduplicates and truncates `addresses`, returning a warning if any were dropped. Sorting
+/// makes the result independent of the order in which the strategy lists them.
+fn normalize(mut addresses: Vec<String>) -> (Vec<String>, Option<DiscoveryError>) {
+    addresses.sort_unstable();
+    addresses.dedup();
+    let count = addresses.len();
+    addresses.truncate(MAX_ADDRESSES);
+    let truncation_warning = (count > MAX_ADDRESSES).then(|| {
+        DiscoveryError::new(format!(
+            "found {count} addresses; only the first {MAX_ADDRESSES} are used"
         ))
-        .with_hint("let the search lead to cores alone")
+        .with_hint("configure discovery so that it returns only cores")
     });
-    (places, surplus)
+    (addresses, truncation_warning)
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

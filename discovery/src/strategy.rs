@@ -1,61 +1,65 @@
-//! One way to find cores.
+//! The interface that every discovery strategy (static, DNS, multicast, etcd, Kubernetes)
+//! implements to find the addresses of the cluster's cores.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::cluster::node_name::NodeName;
 
-use crate::fault::Fault;
+use crate::error::DiscoveryError;
 
-/// A core that is to be found by others.
+/// The core running in this process, for strategies in which cores register themselves.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Own {
+pub struct LocalCore {
     pub name: NodeName,
-    /// Host and port.
+    /// Advertised transport address, as `host:port`.
     pub address: String,
 }
 
-/// What a search has found.
+/// The result of a successful lookup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Findings {
-    /// Host and port of each, to be asked what is there.
-    pub places: Vec<String>,
-    /// What may be missing, and why.
-    pub remark: Option<Fault>,
+pub struct LookupResult {
+    /// Candidate core addresses, as `host:port`. They have not been probed yet.
+    pub addresses: Vec<String>,
+    /// Explains why the result may be incomplete, or why other nodes cannot find this one.
+    pub warning: Option<DiscoveryError>,
 }
 
 pub trait Strategy: Send + Sync + 'static {
-    /// As in the configuration.
+    /// The strategy's name, as in `cluster.discovery_strategy`.
     fn name(&self) -> &'static str;
 
-    fn find(&self) -> BoxFuture<'_, Result<Findings, Fault>>;
+    /// Performs one lookup. An empty list means that there are no cores; an error means unknown.
+    fn find(&self) -> BoxFuture<'_, Result<LookupResult, DiscoveryError>>;
 
-    /// Keeps a core where others find it, for as long as it is polled.
-    fn announce(&self) -> BoxFuture<'_, ()> {
+    /// Keeps the local core discoverable for as long as the future is polled. Never completes.
+    fn register(&self) -> BoxFuture<'_, ()> {
         std::future::pending().boxed()
     }
 
-    /// Takes back what was announced.
-    fn withdraw(&self) -> BoxFuture<'_, ()> {
+    /// Removes the registration made by [`Self::register`].
+    fn deregister(&self) -> BoxFuture<'_, ()> {
         std::future::ready(()).boxed()
     }
 
-    /// Whether what is claimed lasts.
-    fn remembers(&self) -> bool {
+    /// Whether [`Self::claim_cluster`] is backed by external storage.
+    fn has_durable_claims(&self) -> bool {
         false
     }
 
-    /// Asks that no cluster but this one is formed under this name, ever. Where nothing outside
-    /// the cluster remembers that, all may be.
-    fn claim(&self, _cluster: String) -> BoxFuture<'_, Result<(), Fault>> {
+    /// Records permanently that the cluster with this ID is being formed, and fails if a different
+    /// ID was recorded first. This prevents two groups of cores from forming separate clusters.
+    ///
+    /// Strategies without external storage accept every claim.
+    fn claim_cluster(&self, _cluster: String) -> BoxFuture<'_, Result<(), DiscoveryError>> {
         std::future::ready(Ok(())).boxed()
     }
 }
 
-impl Findings {
-    pub fn of(places: Vec<String>) -> Self {
+impl LookupResult {
+    pub fn new(addresses: Vec<String>) -> Self {
         Self {
-            places,
-            remark: None,
+            addresses,
+            warning: None,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The `quorate` executable under test.
+//! Builds or opens the `quorate` executable under test and identifies its version.
 
 use std::env;
 use std::fs::File;
@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use quorate_model::mutant::Mutant;
 use serde::{Deserialize, Serialize};
 
-/// Ends the output of `quorate --version` in builds that support planted bugs.
+/// Suffix of `quorate --version` in builds that support mutants (deliberately injected bugs).
 const DEBUG_SUFFIX: &str = "(debug build)";
 
 /// Identifies the executable in the results of a run.
@@ -24,10 +24,10 @@ pub(crate) struct BinaryInfo {
 impl BinaryInfo {
     /// Fails unless the binary can run with the named mutant. A release build would ignore it.
     pub(crate) fn check_mutant(&self, name: &str) -> anyhow::Result<()> {
-        let all = Mutant::ALL;
+        let mutants = Mutant::ALL;
         ensure!(
-            all.iter().any(|mutant| format!("{mutant:?}") == name),
-            "unknown mutant {name}; expected one of {all:?}"
+            mutants.iter().any(|mutant| format!("{mutant:?}") == name),
+            "unknown mutant {name}; expected one of {mutants:?}"
         );
         ensure!(
             self.version.ends_with(DEBUG_SUFFIX),
@@ -55,12 +55,12 @@ impl Binary {
                 build().context("cannot build quorate; use --binary to test an existing build")?
             }
         };
-        let cannot_run = || format!("cannot run {}", path.display());
-        let file = File::open(&path).with_context(cannot_run)?;
+        let error_context = || format!("cannot run {}", path.display());
+        let file = File::open(&path).with_context(error_context)?;
         let output = Command::new(&path)
             .arg("--version")
             .output()
-            .with_context(cannot_run)?;
+            .with_context(error_context)?;
         let version = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         ensure!(
             output.status.success() && version.starts_with("quorate "),
@@ -88,8 +88,8 @@ fn build() -> anyhow::Result<PathBuf> {
     // `cargo run` sets these for the harness. Build scripts such as ring's watch them, so passing
     // them on would invalidate the cache that is shared with a plain `cargo build`.
     for (name, _) in env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+        let name_str = name.to_string_lossy();
+        if name_str.starts_with("CARGO_PKG_") || name_str.starts_with("CARGO_MANIFEST_") {
             cargo.env_remove(&name);
         }
     }
@@ -122,9 +122,11 @@ mod tests {
             version: version.to_owned(),
         };
         info("quorate 0.1.0 (debug build)")
-            .check_mutant("Losing")
+            .check_mutant("DropMessages")
             .unwrap();
-        let error = info("quorate 0.1.0").check_mutant("Losing").unwrap_err();
+        let error = info("quorate 0.1.0")
+            .check_mutant("DropMessages")
+            .unwrap_err();
         assert!(error.to_string().contains("contains no mutants"), "{error}");
     }
 
@@ -133,8 +135,8 @@ mod tests {
         let library = r#"{"reason":"compiler-artifact","executable":null}"#;
         let binary = r#"{"reason":"compiler-artifact","executable":"/out/quorate"}"#;
         let finished = r#"{"reason":"build-finished","success":true}"#;
-        let found = built_executable(&[library, binary, finished].join("\n"));
-        assert_eq!(found, Some(PathBuf::from("/out/quorate")));
+        let executable = built_executable(&[library, binary, finished].join("\n"));
+        assert_eq!(executable, Some(PathBuf::from("/out/quorate")));
         assert_eq!(built_executable(library), None);
     }
 }

@@ -1,4 +1,5 @@
-//! The command line of `jepsen`.
+//! Command line of the `jepsen` fault-injection harness: parses arguments, runs the chosen
+//! subcommand and maps its verdict to an exit code.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -12,7 +13,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand};
 use quorate_checkers::history::{Event, Phase};
-use quorate_checkers::story::IndexedHistory;
+use quorate_checkers::indexed::IndexedHistory;
 use rustix::process::{Resource, Rlimit, Signal, set_parent_process_death_signal, setrlimit};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use thiserror::Error;
@@ -26,31 +27,31 @@ use crate::mutants;
 use crate::plan::{Plan, Settings};
 use crate::recorder::Recorder;
 use crate::report;
-use crate::results::{self, Results};
+use crate::results::{self, ResultsDir};
 use crate::run;
 use crate::summary;
 use crate::tier::{self, Tier};
-use crate::verdict::{Decision, Verdict, read_history};
+use crate::verdict::{Validity, Verdict, read_history};
 use crate::workload;
 
 /// The internal subcommand that starts a node: `jepsen exec-node BINARY ARGUMENT...`.
 pub(crate) const EXEC_NODE: &str = "exec-node";
-/// Tells a node which network it is in: a file that stands for a namespace.
-pub(crate) const NAMESPACE: &str = "JEPSEN_NAMESPACE";
+/// Environment variable with the path of the network namespace that a node must enter.
+pub(crate) const NAMESPACE_ENV: &str = "JEPSEN_NAMESPACE";
 
-/// Of a node.
-const MOST_MEMORY: u64 = 1 << 30;
+/// Data segment limit of each node process, in bytes.
+const NODE_MEMORY_LIMIT: u64 = 1 << 30;
 
-const USAGE: u8 = 254;
-const CRASH: u8 = 255;
+const EXIT_USAGE: u8 = 254;
+const EXIT_HARNESS_ERROR: u8 = 255;
 
-/// Runs a real cluster, harms it, and says whether it kept its promises
+/// Run a real cluster under injected faults and check its history for violations
 #[derive(Debug, Parser)]
 #[command(
     name = "jepsen",
     version,
-    after_help = "Exit codes: 0 valid, 1 invalid, 2 unknown, 254 wrong usage, 255 the harness \
-                  itself failed or was interrupted."
+    after_help = "Exit codes: 0 valid, 1 invalid, 2 unknown, 254 usage error, 255 the harness \
+                  failed or was interrupted."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -59,59 +60,60 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a cluster under a load while it is harmed, and judge what clients saw
+    /// Run a workload against a cluster while injecting faults, then check the history
     Run {
         #[command(flatten)]
         settings: Settings,
         #[command(flatten)]
         binary: BinaryArg,
-        /// Where the folder of the run goes
+        /// Directory in which to create the run's results directory
         #[arg(long, default_value = "results")]
         out: PathBuf,
-        /// Ends, as with Ctrl-C, when whoever has started this does
+        /// Stop, as on Ctrl-C, when the parent process exits
         #[arg(long, hide = true)]
         with_parent: bool,
     },
-    /// Judge a recorded history again
+    /// Check the history of a previous run again
     Check {
-        /// The folder of a run
+        /// Results directory of the run
         dir: PathBuf,
     },
-    /// Run the schedule of a former run once more
+    /// Repeat a previous run with the same plan
     Repro {
-        /// The folder of a run, or a plan
+        /// Results directory of the run, or a plan file
         dir: PathBuf,
         #[command(flatten)]
         binary: BinaryArg,
-        /// Where the folder of the run goes
+        /// Directory in which to create the run's results directory
         #[arg(long, default_value = "results")]
         out: PathBuf,
     },
-    /// Show that planted bugs are found; a release build has none
+    /// Verify that the checkers detect deliberately injected bugs (needs a debug build)
     Mutants {
         #[command(flatten)]
         binary: BinaryArg,
-        /// Where the folders of the runs go
+        /// Directory in which to store the results of the runs
         #[arg(long, default_value = "results")]
         out: PathBuf,
     },
-    /// Print a table of the runs in a folder, for a README
+    /// Print a Markdown table that summarises the runs in a directory
     Summary {
-        /// Where the folders of the runs are
+        /// Directory that contains the results of the runs
         #[arg(default_value = "results")]
         dir: PathBuf,
     },
-    /// Say which tiers work here, and why the others do not
+    /// Show which tiers (isolation levels) this machine supports and what the others need
     Doctor,
 }
 
 #[derive(Debug, Args)]
 struct BinaryArg {
-    /// The quorate executable to test [default: a debug build, made with Cargo]
+    /// The quorate executable to test [default: a debug build compiled with Cargo]
     #[arg(long = "binary", value_name = "PATH")]
     path: Option<PathBuf>,
 }
 
+/// Runs the harness with the given command line, including the program name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     if let [_, subcommand, binary, rest @ ..] = arguments.as_slice()
@@ -122,21 +124,21 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and the version are no errors.
-            let code = if error.use_stderr() { USAGE } else { 0 };
+            // clap also reports `--help` and `--version` as errors.
+            let code = if error.use_stderr() { EXIT_USAGE } else { 0 };
             let _ = error.print();
             return ExitCode::from(code);
         }
     };
-    // What it started ends with it, also then: a cluster is taken down when it is dropped.
-    let done = panic::catch_unwind(|| execute(cli.command, &arguments));
-    match done.unwrap_or_else(|_| bail!("the harness has a bug; what it was is above")) {
-        Ok(Decision::Valid) => ExitCode::SUCCESS,
-        Ok(Decision::Invalid) => ExitCode::from(1),
-        Ok(Decision::Unknown) => ExitCode::from(2),
+    // Unwinding drops the cluster, which kills its nodes, so a panic leaves no processes behind.
+    let result = panic::catch_unwind(|| execute(cli.command, &arguments));
+    match result.unwrap_or_else(|_| bail!("the harness panicked; see the message above")) {
+        Ok(Validity::Valid) => ExitCode::SUCCESS,
+        Ok(Validity::Invalid) => ExitCode::from(1),
+        Ok(Validity::Unknown) => ExitCode::from(2),
         Err(error) => {
-            console::tell(format_args!("error: {error:#}"));
-            ExitCode::from(CRASH)
+            console::print_err(format_args!("error: {error:#}"));
+            ExitCode::from(EXIT_HARNESS_ERROR)
         }
     }
 }
@@ -145,32 +147,32 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// a parent-death signal that kills it when the harness exits, even if the node is paused.
 fn exec_node(binary: &OsStr, arguments: &[OsString]) -> ExitCode {
     let limit = Rlimit {
-        current: Some(MOST_MEMORY),
-        maximum: Some(MOST_MEMORY),
+        current: Some(NODE_MEMORY_LIMIT),
+        maximum: Some(NODE_MEMORY_LIMIT),
     };
-    let mut moved = set_parent_process_death_signal(Some(Signal::KILL))
+    let mut setup = set_parent_process_death_signal(Some(Signal::KILL))
         .and_then(|()| setrlimit(Resource::Data, limit))
         .map_err(io::Error::from);
-    if let Some(namespace) = std::env::var_os(NAMESPACE) {
-        moved = moved
+    if let Some(namespace) = std::env::var_os(NAMESPACE_ENV) {
+        setup = setup
             .and_then(|()| File::open(namespace))
             .and_then(|namespace| {
                 let kind = Some(LinkNameSpaceType::Network);
                 Ok(move_into_link_name_space(namespace.as_fd(), kind)?)
             });
     }
-    if let Err(error) = moved {
-        console::tell(format_args!(
-            "error: this node has no place to run in: {error}"
+    if let Err(error) = setup {
+        console::print_err(format_args!(
+            "error: cannot set up the node process: {error}"
         ));
-        return ExitCode::from(CRASH);
+        return ExitCode::from(EXIT_HARNESS_ERROR);
     }
     let error = std::process::Command::new(binary)
         .arg0("quorate")
         .args(arguments)
         .exec();
-    console::tell(format_args!("error: cannot execute the node: {error}"));
-    ExitCode::from(CRASH)
+    console::print_err(format_args!("error: cannot execute the node: {error}"));
+    ExitCode::from(EXIT_HARNESS_ERROR)
 }
 
 /// Resolves the binary, then enters the tier, which may re-execute the harness in new namespaces.
@@ -188,7 +190,7 @@ fn prepare(arg: &BinaryArg, tier: &mut Tier, arguments: &[OsString]) -> anyhow::
     Ok(binary)
 }
 
-fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Decision> {
+fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Validity> {
     match command {
         Command::Run {
             mut settings,
@@ -202,56 +204,59 @@ fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Decision>
             let binary = prepare(&binary, &mut settings.tier, arguments)?;
             run_plan(&Plan::new(settings), &binary, &out)
         }
-        Command::Check { dir } => judge(&Results(dir)),
+        Command::Check { dir } => analyse(&ResultsDir(dir)),
         Command::Repro { dir, binary, out } => {
             let plan = match dir.is_dir() {
-                true => Results(dir).plan(),
+                true => ResultsDir(dir).plan(),
                 false => dir,
             };
-            let plan = results::load::<Plan>(&plan)?;
-            check_settings(&plan.settings)?;
-            let mut plan = plan.checked()?.with_scripts();
+            let plan = results::read_json::<Plan>(&plan)?;
+            validate_settings(&plan.settings)?;
+            let mut plan = plan.validated()?.with_scripts();
             let binary = prepare(&binary, &mut plan.settings.tier, arguments)?;
             run_plan(&plan, &binary, &out)
         }
         Command::Summary { dir } => summary::print(&dir),
         Command::Mutants { binary, out } => runtime()?.block_on(async {
             let binary = Binary::open_or_build(binary.path.as_deref())?;
-            let mut stop = Stop::listen()?;
+            let mut signals = ShutdownSignals::listen()?;
             tokio::select! {
-                found = mutants::find_all(binary.info(), &out) => found,
-                stopped = stop.told() => Err(stopped.into()),
+                validity = mutants::run_all(binary.info(), &out) => validity,
+                interrupted = signals.recv() => Err(interrupted.into()),
             }
         }),
-        Command::Doctor => match tier::examine() {
-            true => Ok(Decision::Valid),
-            false => bail!("no tier works here"),
+        Command::Doctor => match tier::print_availability() {
+            true => Ok(Validity::Valid),
+            false => bail!("no tier is available on this machine"),
         },
     }
 }
 
-/// A plan may have been written by hand: what it says has to be something that could be typed.
-fn check_settings(settings: &Settings) -> anyhow::Result<()> {
-    let numbers = [
+/// Applies the command line's validation to settings from a plan file, which may be hand-written.
+fn validate_settings(settings: &Settings) -> anyhow::Result<()> {
+    let numeric_flags = [
         ("--cores", u64::from(settings.cores)),
         ("--replicants", u64::from(settings.replicants)),
         ("--clients", u64::from(settings.clients)),
         ("--rate", u64::from(settings.rate)),
         ("--time", settings.time),
     ];
-    let words = [
+    let string_flags = [
         ("--workload", settings.workload.clone()),
         ("--nemesis", settings.nemesis.clone()),
     ];
-    let numbers = numbers.map(|(name, value)| (name, value.to_string()));
-    let all = numbers.into_iter().chain(words);
-    let all = all.map(|(name, value)| format!("{name}={value}"));
-    let typed = ["jepsen", "run"].map(str::to_owned).into_iter().chain(all);
-    if let Err(error) = Cli::try_parse_from(typed) {
-        let said = error.to_string();
-        let first = said.lines().next().unwrap_or_default();
-        let first = first.trim_start_matches("error: ");
-        bail!("the plan makes no sense: {first}");
+    let numeric_flags = numeric_flags.map(|(name, value)| (name, value.to_string()));
+    let flags = numeric_flags.into_iter().chain(string_flags);
+    let flags = flags.map(|(name, value)| format!("{name}={value}"));
+    let command_line = ["jepsen", "run"]
+        .map(str::to_owned)
+        .into_iter()
+        .chain(flags);
+    if let Err(error) = Cli::try_parse_from(command_line) {
+        let message = error.to_string();
+        let first_line = message.lines().next().unwrap_or_default();
+        let first_line = first_line.trim_start_matches("error: ");
+        bail!("invalid settings in the plan: {first_line}");
     }
     Ok(())
 }
@@ -262,24 +267,25 @@ fn runtime() -> io::Result<Runtime> {
         .build()
 }
 
-fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Decision> {
-    if let Some(mutant) = &plan.settings.plant {
+/// Executes `plan`, stores its results under `out` and analyses the history.
+fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Validity> {
+    if let Some(mutant) = &plan.settings.mutant {
         binary.info().check_mutant(mutant)?;
     }
-    let results = Results::new(out, &plan.settings)?;
-    results::store(&results.plan(), plan)?;
+    let results = ResultsDir::new(out, &plan.settings)?;
+    results::write_json(&results.plan(), plan)?;
     let info = binary.info();
-    results::store(&results.binary(), info)?;
-    console::tell(format_args!(
+    results::write_json(&results.binary(), info)?;
+    console::print_err(format_args!(
         "testing {}: {}",
         info.path.display(),
         info.version
     ));
     let settings = &plan.settings;
-    console::tell(format_args!(
+    console::print_err(format_args!(
         "workload {}, nemesis {}, seed {}, tier {}: {} cores, {} replicants, {} clients, {} \
          faults in {} s",
-        workload::told(settings),
+        workload::describe(settings),
         settings.nemesis,
         settings.seed,
         settings.tier.name(),
@@ -290,64 +296,66 @@ fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Decision
         settings.time
     ));
     let runtime = runtime()?;
-    let done = runtime.block_on(async {
-        let mut stop = Stop::listen()?;
-        let recorded = record(plan, binary, &results, &mut stop).await;
-        if let Err(error) = &recorded
-            && error.is::<Stopped>()
+    let result = runtime.block_on(async {
+        let mut signals = ShutdownSignals::listen()?;
+        let run_result = record(plan, binary, &results, &mut signals).await;
+        if let Err(error) = &run_result
+            && error.is::<Interrupted>()
         {
-            return recorded.map(|()| Decision::Unknown);
+            return run_result.map(|()| Validity::Unknown);
         }
-        // This takes a while after many hours.
-        let judged = tokio::task::spawn_blocking(move || judge(&results));
-        let judged = tokio::select! {
-            judged = judged => judged??,
-            stopped = stop.told() => return Err(stopped.into()),
+        // Analysing a long run is slow, so keep handling signals in the meantime.
+        let analysis = tokio::task::spawn_blocking(move || analyse(&results));
+        let validity = tokio::select! {
+            validity = analysis => validity??,
+            interrupted = signals.recv() => return Err(interrupted.into()),
         };
-        // A node that falls over may be why the run has failed.
-        match (judged, recorded) {
-            (Decision::Invalid, Err(error)) => {
-                console::tell(format_args!("the run was given up: {error:#}"));
-                Ok(judged)
+        // A violation takes precedence over a run error, which it may have caused (a node crash,
+        // for example).
+        match (validity, run_result) {
+            (Validity::Invalid, Err(error)) => {
+                console::print_err(format_args!("the run was aborted: {error:#}"));
+                Ok(validity)
             }
-            (_, recorded) => recorded.map(|()| judged),
+            (_, run_result) => run_result.map(|()| validity),
         }
     });
     runtime.shutdown_background();
-    done
+    result
 }
 
-/// Whatever happens, nothing that was started is left, and the history so far is kept.
+/// Runs the plan and records its history. Stops the nodes and flushes the history even if the run
+/// fails or is interrupted.
 async fn record(
     plan: &Plan,
     binary: &Binary,
-    results: &Results,
-    stop: &mut Stop,
+    results: &ResultsDir,
+    signals: &mut ShutdownSignals,
 ) -> anyhow::Result<()> {
     let run_id = format!("{:x}", std::process::id());
     let recorder = Recorder::new(&results.history(), run_id)?;
-    let mut cluster = Cluster::new(plan, binary, &results.nodes(), &recorder).await?;
-    let done = tokio::select! {
-        done = run::run(plan, &mut cluster, &recorder) => done,
-        stopped = stop.told() => Err(stopped.into()),
+    let mut cluster = Cluster::new(plan, binary, &results.node_logs(), &recorder).await?;
+    let result = tokio::select! {
+        result = run::run(plan, &mut cluster, &recorder) => result,
+        interrupted = signals.recv() => Err(interrupted.into()),
     };
-    if done.is_err() {
-        recorder.note(Event::Phase(Phase::Stopped));
+    if result.is_err() {
+        recorder.record(Event::Phase(Phase::Aborted));
     }
     cluster.stop().await;
     recorder.finish()?;
-    done.with_context(|| format!("what there is so far is in {}", results.0.display()))
+    result.with_context(|| format!("partial results are in {}", results.0.display()))
 }
 
-/// Somebody does not want to wait for the end.
+/// The run was interrupted by a signal; holds the message to print.
 #[derive(Debug, Error)]
 #[error("{0}")]
-struct Stopped(&'static str);
+struct Interrupted(&'static str);
 
-/// Signals that end a run before its time.
-struct Stop([tokio::signal::unix::Signal; 3]);
+/// The signals that abort a run: SIGINT, SIGTERM and SIGHUP.
+struct ShutdownSignals([tokio::signal::unix::Signal; 3]);
 
-impl Stop {
+impl ShutdownSignals {
     fn listen() -> io::Result<Self> {
         Ok(Self([
             signal(SignalKind::interrupt())?,
@@ -356,44 +364,45 @@ impl Stop {
         ]))
     }
 
-    async fn told(&mut self) -> Stopped {
+    async fn recv(&mut self) -> Interrupted {
         let [interrupt, terminate, hangup] = &mut self.0;
-        Stopped(tokio::select! {
+        Interrupted(tokio::select! {
             _ = interrupt.recv() => "interrupted",
             _ = terminate.recv() => "terminated",
-            _ = hangup.recv() => "its terminal is gone",
+            _ = hangup.recv() => "terminal closed",
         })
     }
 }
 
-fn judge(results: &Results) -> anyhow::Result<Decision> {
+/// Checks a recorded history, prints the verdict, and writes the verdict file and the report.
+fn analyse(results: &ResultsDir) -> anyhow::Result<Validity> {
     let entries = read_history(&results.history())?;
-    let story = IndexedHistory::of(&entries);
-    let plan = results::load::<Plan>(&results.plan())?.with_scripts();
-    let verdict = Verdict::of(&plan, &story);
-    if story.phase(Phase::Stopped).is_some() && verdict.decision == Decision::Unknown {
-        console::say("Unknown: the run was given up before its end.");
+    let history = IndexedHistory::from_entries(&entries);
+    let plan = results::read_json::<Plan>(&results.plan())?.with_scripts();
+    let verdict = Verdict::analyse(&plan, &history);
+    if history.phase(Phase::Aborted).is_some() && verdict.validity == Validity::Unknown {
+        console::print_out("Unknown: the run was aborted before it finished.");
     } else {
-        tell(&verdict, &results.report());
+        print_verdict(&verdict, &results.report());
     }
-    // Last: whoever may not write there has seen the verdict all the same.
-    results::store(&results.verdict(), &verdict)?;
-    report::write(results, &plan, &entries, &story, &verdict)?;
-    Ok(verdict.decision)
+    // Write the files last, so that the verdict is printed even if the directory is read-only.
+    results::write_json(&results.verdict(), &verdict)?;
+    report::write(results, &plan, &entries, &history, &verdict)?;
+    Ok(verdict.validity)
 }
 
-fn tell(verdict: &Verdict, report: &Path) {
-    for kept in &verdict.promises {
-        let judgement = &kept.judgement;
-        let mark = match (judgement.violations.len(), judgement.checked) {
+fn print_verdict(verdict: &Verdict, report: &Path) {
+    for property in &verdict.properties {
+        let result = &property.result;
+        let status = match (result.violations.len(), result.checked) {
             (0, 0) => "nothing to check".to_owned(),
             (0, checked) => format!("{checked} checked"),
-            (broken, checked) => format!("{checked} checked, {broken} BROKEN"),
+            (violations, checked) => format!("{checked} checked, {violations} VIOLATED"),
         };
-        console::say(format_args!("  {:<22} {mark}", kept.name));
+        console::print_out(format_args!("  {:<24} {status}", property.name));
     }
     for reason in verdict.reasons.iter().take(5) {
-        console::say(reason);
+        console::print_out(reason);
     }
-    console::say(format_args!("{}: {}", verdict.decision, report.display()));
+    console::print_out(format_args!("{}: {}", verdict.validity, report.display()));
 }

@@ -1,14 +1,15 @@
-//! What somebody sees who watches.
+//! Terminal output of the harness. Unlike `println!`, these functions ignore write errors, so a
+//! closed pipe does not abort a run.
 
 use std::fmt::Display;
 use std::io::Write;
 
-/// How it goes. Who does not listen any more misses it.
-pub(crate) fn tell(what: impl Display) {
-    let _ = writeln!(std::io::stderr(), "{what}");
+/// Prints a progress or error message to stderr.
+pub(crate) fn print_err(message: impl Display) {
+    let _ = writeln!(std::io::stderr(), "{message}");
 }
 
-/// What comes of it.
-pub(crate) fn say(what: impl Display) {
-    let _ = writeln!(std::io::stdout(), "{what}");
+/// Prints a result to stdout.
+pub(crate) fn print_out(message: impl Display) {
+    let _ = writeln!(std::io::stdout(), "{message}");
 }

@@ -1,21 +1,31 @@
-//! Real nodes, real clients, real faults, and a verdict with its evidence.
+//! Jepsen-style fault-injection harness: runs real Quorate nodes under MQTT load, injects faults,
+//! and checks the recorded history for property violations.
 //!
 //! ```text
-//! seed ─> plan: what each client does, and what fails when
-//!           ├─> cluster: nodes as processes, and the network between them
-//!           ├─> client: MQTT clients that follow their scripts ─┐
-//!           └─> nemesis: strikes, and looks whether it has hit ─┤
-//!                                                               v
-//!         report <─ verdict <─ promises of `quorate-checkers` <─ history
+//! seed ─> plan: client operations and fault schedule
+//!           ├─> cluster: node processes and the network between them
+//!           ├─> client: MQTT clients that run their scripts ───────┐
+//!           └─> nemesis: injects faults and confirms their effect ─┤
+//!                                                                  v
+//!         report <─ verdict <─ checkers (`quorate-checkers`) <─ history
 //! ```
 //!
-//! It knows of the product what its users know: MQTT, the admin API, and the log.
+//! Testing is black-box: the harness observes nodes only through MQTT, the admin API and their
+//! logs.
+//!
+//! - `cli`, `console`, `summary`: command line and terminal output.
+//! - `plan`, `workload`, `nemesis`: generate the client scripts and the faults.
+//! - `binary`, `tier`, `cluster`: the executable under test and the environment it runs in.
+//! - `run`, `client`, `monitor`, `recorder`: execute a plan and record its history.
+//! - `verdict`, `report`, `results`: analyse a history and store the outcome.
+//! - `mutants`: self-test that checks that deliberately injected bugs are detected.
 
 mod binary;
 pub mod cli;
 mod client;
 mod cluster;
 mod console;
+mod monitor;
 mod mutants;
 mod nemesis;
 mod plan;
@@ -26,5 +36,4 @@ mod run;
 mod summary;
 mod tier;
 mod verdict;
-mod watch;
 mod workload;

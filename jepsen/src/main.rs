@@ -1,4 +1,4 @@
-//! The binary `jepsen`.
+//! Entry point of `jepsen`, the fault-injection test harness.
 
 use std::process::ExitCode;
 

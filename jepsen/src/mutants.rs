@@ -1,6 +1,7 @@
-//! Shows that the harness finds bugs: each promise is broken by one that was planted for it.
+//! Self-test of the harness (`jepsen mutants`). For each checked property, runs nodes with a mutant
+//! (a deliberately injected bug) that violates it, and expects the checker to report the violation.
 //!
-//! Every run is this program again, four at a time.
+//! Each run is a separate `jepsen run` child process.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,31 +14,33 @@ use tokio::process::Command;
 
 use crate::binary::BinaryInfo;
 use crate::console;
-use crate::results::{self, Results};
-use crate::verdict::{Decision, Verdict};
+use crate::results::{self, ResultsDir};
+use crate::verdict::{Validity, Verdict};
 
-const AT_ONCE: usize = 4;
-/// A bug that does not show in so many runs is not found.
-const TRIES: u64 = 5;
+const MAX_CONCURRENT_CASES: usize = 4;
+/// A mutant counts as undetected if this many runs, each with a different seed, miss it.
+const MAX_ATTEMPTS: u64 = 5;
 
+/// A mutant, the property it must violate, and the run settings that expose it.
 struct Case {
-    promise: &'static str,
-    /// The name of the planted bug.
+    property: &'static str,
+    /// Name of the `Mutant` variant to enable.
     mutant: &'static str,
     workload: &'static str,
     nemesis: &'static str,
+    /// Duration of the load, in seconds.
     time: &'static str,
 }
 
 const fn case(
-    promise: &'static str,
+    property: &'static str,
     mutant: &'static str,
     workload: &'static str,
     nemesis: &'static str,
     time: &'static str,
 ) -> Case {
     Case {
-        promise,
+        property,
         mutant,
         workload,
         nemesis,
@@ -46,7 +49,7 @@ const fn case(
 }
 
 const CASES: &[Case] = &[
-    case("acknowledged arrives", "Losing", "qos", "none", "10"),
+    case("acknowledged delivery", "DropMessages", "qos", "none", "10"),
     case(
         "visible after SUBACK",
         "SubackAtCommit",
@@ -54,21 +57,27 @@ const CASES: &[Case] = &[
         "packet",
         "30",
     ),
-    case("once", "ForgetBatches", "qos", "oneway", "40"),
-    case("in order", "Overtaking", "order", "none", "10"),
-    case("genuine", "Garbling", "qos", "none", "10"),
+    case("no duplicates", "ForgetBatches", "qos", "oneway", "40"),
+    case("in order", "ReorderMessages", "order", "none", "10"),
+    case("message integrity", "TruncatePayload", "qos", "none", "10"),
     case("one owner", "NoFencing", "owner", "partition", "60"),
-    case("register", "RetainedByClock", "register", "none", "10"),
     case(
-        "retained converge",
+        "retained linearizability",
+        "RetainedByClock",
+        "register",
+        "none",
+        "10",
+    ),
+    case(
+        "retained convergence",
         "RetainedByClock",
         "retained",
         "none",
         "10",
     ),
-    case("one of a group", "SharedPerNode", "shared", "none", "10"),
-    case("wills once", "WillTwice", "will", "none", "15"),
-    case("wills once", "WillNever", "will", "none", "15"),
+    case("shared delivery", "SharedPerNode", "shared", "none", "10"),
+    case("will delivery", "WillTwice", "will", "none", "15"),
+    case("will delivery", "WillNever", "will", "none", "15"),
     case(
         "equal views",
         "NondeterministicApply",
@@ -76,76 +85,88 @@ const CASES: &[Case] = &[
         "none",
         "10",
     ),
-    case("no ghosts", "KeepingRoutes", "ghost", "none", "10"),
-    case("sessions last", "Forgetting", "qos", "none", "15"),
-    case("operators", "Clinging", "prefix", "member", "60"),
-    case("no crash", "FallingOver", "qos", "none", "20"),
-    case("recovery", "StayingFenced", "qos", "partition", "60"),
-    case("availability", "SendingAway", "qos", "none", "15"),
+    case("no stale entries", "LeakRoutes", "ghost", "none", "10"),
+    case("session persistence", "DiscardSession", "qos", "none", "15"),
+    case("admin commands", "IgnoreLeave", "prefix", "member", "60"),
+    case("no crash", "RandomPanic", "qos", "none", "20"),
+    case("recovery", "StayFenced", "qos", "partition", "60"),
+    case("availability", "DisconnectOnPing", "qos", "none", "15"),
 ];
 
-/// Valid if all were found, and nothing where there was nothing.
-pub(crate) async fn find_all(binary: &BinaryInfo, out: &Path) -> anyhow::Result<Decision> {
+/// Runs all cases. The result is valid if every mutant is detected and every control run (without
+/// the mutant) is valid.
+pub(crate) async fn run_all(binary: &BinaryInfo, out: &Path) -> anyhow::Result<Validity> {
     for case in CASES {
         binary.check_mutant(case.mutant)?;
     }
-    let found = stream::iter(CASES).map(|case| look_for(case, binary, out));
-    let found: Vec<_> = found.buffer_unordered(AT_ONCE).collect().await;
-    let found: Vec<bool> = found.into_iter().collect::<anyhow::Result<_>>()?;
-    let (all, count) = (found.len(), found.iter().filter(|it| **it).count());
-    console::say(format_args!(
-        "{count} of {all} planted bugs were found, and none without them"
+    let outcomes = stream::iter(CASES).map(|case| run_case(case, binary, out));
+    let outcomes: Vec<_> = outcomes
+        .buffer_unordered(MAX_CONCURRENT_CASES)
+        .collect()
+        .await;
+    let outcomes: Vec<bool> = outcomes.into_iter().collect::<anyhow::Result<_>>()?;
+    let (total, detected) = (
+        outcomes.len(),
+        outcomes.iter().filter(|is_detected| **is_detected).count(),
+    );
+    console::print_out(format_args!(
+        "{detected} of {total} mutants detected with a valid control run"
     ));
-    Ok(if count == all {
-        Decision::Valid
+    Ok(if detected == total {
+        Validity::Valid
     } else {
-        Decision::Invalid
+        Validity::Invalid
     })
 }
 
-async fn look_for(case: &Case, binary: &BinaryInfo, out: &Path) -> anyhow::Result<bool> {
-    let (promise, mutant) = (case.promise, case.mutant);
-    let control = run(case, None, 1, binary, out).await?;
-    if control.decision != Decision::Valid {
+/// Returns whether the control run is valid and a run with the mutant violates the property.
+async fn run_case(case: &Case, binary: &BinaryInfo, out: &Path) -> anyhow::Result<bool> {
+    let (property, mutant) = (case.property, case.mutant);
+    let control = run_harness(case, None, 1, binary, out).await?;
+    if control.validity != Validity::Valid {
         let reason = control.reasons.first().map_or("", String::as_str);
-        console::say(format_args!(
-            "{promise:<21} {mutant:<22} NOT PLANTED: without a bug, the run is {}: {reason}",
-            control.decision
+        console::print_out(format_args!(
+            "{property:<24} {mutant:<22} SKIPPED: the control run is {}: {reason}",
+            control.validity
         ));
         return Ok(false);
     }
-    for seed in 1..=TRIES {
-        let verdict = run(case, Some(mutant), seed, binary, out).await?;
-        let kept = verdict.promises.iter().find(|kept| kept.name == promise);
-        let kept = kept.with_context(|| format!("there is no promise {promise}"))?;
-        if let Some(violation) = kept.judgement.violations.first() {
-            console::say(format_args!(
-                "{promise:<21} {mutant:<22} found in run {seed}: {}",
-                violation.what
+    for seed in 1..=MAX_ATTEMPTS {
+        let verdict = run_harness(case, Some(mutant), seed, binary, out).await?;
+        let checked = verdict
+            .properties
+            .iter()
+            .find(|checked| checked.name == property);
+        let checked = checked.with_context(|| format!("unknown property {property}"))?;
+        if let Some(violation) = checked.result.violations.first() {
+            console::print_out(format_args!(
+                "{property:<24} {mutant:<22} detected in run {seed}: {}",
+                violation.description
             ));
             return Ok(true);
         }
     }
-    console::say(format_args!(
-        "{promise:<21} {mutant:<22} NOT FOUND in {TRIES} runs"
+    console::print_out(format_args!(
+        "{property:<24} {mutant:<22} NOT DETECTED in {MAX_ATTEMPTS} runs"
     ));
     Ok(false)
 }
 
-async fn run(
+/// Runs `jepsen run` once in a child process and loads its verdict.
+async fn run_harness(
     case: &Case,
     mutant: Option<&str>,
     seed: u64,
     binary: &BinaryInfo,
     out: &Path,
 ) -> anyhow::Result<Verdict> {
-    let promise = case.promise.replace(' ', "-");
+    let property = case.property.replace(' ', "-");
     let kind = if mutant.is_some() {
         "planted"
     } else {
         "control"
     };
-    let name = format!("{promise}-{}-{kind}-{seed}", case.mutant);
+    let name = format!("{property}-{}-{kind}-{seed}", case.mutant);
     let dir = out.join("mutants").join(name);
     if dir.exists() {
         fs::remove_dir_all(&dir)?;
@@ -173,12 +194,13 @@ async fn run(
         .stderr(log)
         .kill_on_drop(true);
     command.status().await?;
-    let folders = fs::read_dir(&dir)?.collect::<Result<Vec<_>, _>>()?;
-    let folder = folders
+    let entries = fs::read_dir(&dir)?.collect::<Result<Vec<_>, _>>()?;
+    let results_dir = entries
         .into_iter()
-        .map(|it| it.path())
+        .map(|entry| entry.path())
         .find(|path| path.is_dir());
-    let folder: PathBuf = folder.with_context(|| format!("{} has no results", dir.display()))?;
-    results::load(&Results(folder).verdict())
+    let results_dir: PathBuf =
+        results_dir.with_context(|| format!("{} has no results", dir.display()))?;
+    results::read_json(&ResultsDir(results_dir).verdict())
         .with_context(|| format!("the run failed; see {}", dir.join("log").display()))
 }

@@ -1,4 +1,7 @@
-//! Writes the history, by one clock.
+//! Records the history of a run as JSON lines, timestamped by a single monotonic clock.
+//!
+//! As in Jepsen, an operation is recorded with `invoke` and completes with `ok` (it took effect),
+//! `fail` (it did not) or `info` (the outcome is unknown).
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -11,127 +14,136 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, bail};
 use quorate_checkers::history::{Action, Entry, Event, Response};
 
+/// A cloneable handle to the history file.
 #[derive(Clone)]
 pub(crate) struct Recorder(Arc<Shared>);
 
 struct Shared {
     start: Instant,
-    /// Part of every message's id: what an earlier run has left behind is none of ours.
-    run: String,
-    lines: Mutex<Lines>,
-    operations: AtomicU64,
-    connections: AtomicU32,
-    tally: Tally,
+    /// Included in every message ID, to tell this run's messages from those of earlier runs.
+    run_id: String,
+    writer: Mutex<HistoryWriter>,
+    next_operation: AtomicU64,
+    next_connection: AtomicU32,
+    counters: Counters,
 }
 
-struct Lines {
+struct HistoryWriter {
     file: BufWriter<File>,
-    /// The first one. Nothing is written after it.
-    failure: Option<std::io::Error>,
+    /// The first write error. Nothing is written after it.
+    error: Option<std::io::Error>,
 }
 
-/// For those who watch.
+/// Running totals for progress output.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Counters {
     pub(crate) ok: AtomicU64,
+    /// Operations that completed with `fail` or `info`.
     pub(crate) failed: AtomicU64,
     pub(crate) received: AtomicU64,
 }
 
 impl Recorder {
-    pub(crate) fn new(path: &Path, run: String) -> anyhow::Result<Self> {
-        let file = File::create(path).with_context(|| format!("can't write {}", path.display()))?;
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    pub(crate) fn new(path: &Path, run_id: String) -> anyhow::Result<Self> {
+        let file =
+            File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let recorder = Self(Arc::new(Shared {
             start: Instant::now(),
-            run,
-            lines: Mutex::new(Lines {
+            run_id,
+            writer: Mutex::new(HistoryWriter {
                 file: BufWriter::new(file),
-                failure: None,
+                error: None,
             }),
-            operations: AtomicU64::new(0),
-            connections: AtomicU32::new(0),
-            tally: Tally::default(),
+            next_operation: AtomicU64::new(0),
+            next_connection: AtomicU32::new(0),
+            counters: Counters::default(),
         }));
-        let unix_ms = since.map_or(0, |since| since.as_millis() as u64);
-        recorder.note(Event::Began { unix_ms });
+        let unix_ms = since_epoch.map_or(0, |since_epoch| since_epoch.as_millis() as u64);
+        recorder.record(Event::Started { unix_ms });
         Ok(recorder)
     }
 
-    fn lines(&self) -> MutexGuard<'_, Lines> {
-        self.0.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    fn writer(&self) -> MutexGuard<'_, HistoryWriter> {
+        self.0.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn note(&self, event: Event) {
-        let tally = &self.0.tally;
+    /// Appends an event. A write error is deferred to `check` and `finish`.
+    pub(crate) fn record(&self, event: Event) {
+        let counters = &self.0.counters;
         match &event {
-            Event::Ok { .. } => tally.ok.fetch_add(1, Relaxed),
-            Event::Fail { .. } | Event::Info { .. } => tally.failed.fetch_add(1, Relaxed),
-            Event::Received(_) => tally.received.fetch_add(1, Relaxed),
+            Event::Ok { .. } => counters.ok.fetch_add(1, Relaxed),
+            Event::Fail { .. } | Event::Info { .. } => counters.failed.fetch_add(1, Relaxed),
+            Event::Received(_) => counters.received.fetch_add(1, Relaxed),
             _ => 0,
         };
-        let mut lines = self.lines();
-        if lines.failure.is_some() {
+        let mut writer = self.writer();
+        if writer.error.is_some() {
             return;
         }
-        // Under the lock, so that the times grow from line to line.
+        // Read the clock under the lock, so that timestamps never decrease within the file.
         let at = self.0.start.elapsed().as_micros() as u64;
         let entry = Entry { at, event };
-        let written = serde_json::to_writer(&mut lines.file, &entry).map_err(Into::into);
-        let written = written.and_then(|()| lines.file.write_all(b"\n"));
-        lines.failure = written.err();
+        let result = serde_json::to_writer(&mut writer.file, &entry).map_err(Into::into);
+        let result = result.and_then(|()| writer.file.write_all(b"\n"));
+        writer.error = result.err();
     }
 
-    /// Before anything of it is sent.
+    /// Records the start of an operation and returns its ID. Call this before sending the request.
     pub(crate) fn invoke(&self, action: Action) -> u64 {
-        let operation = self.0.operations.fetch_add(1, Relaxed);
-        self.note(Event::Invoke { operation, action });
+        let operation = self.0.next_operation.fetch_add(1, Relaxed);
+        self.record(Event::Invoke { operation, action });
         operation
     }
 
-    pub(crate) fn ok(&self, operation: u64, answer: Response) {
-        self.note(Event::Ok { operation, answer });
+    pub(crate) fn ok(&self, operation: u64, response: Response) {
+        self.record(Event::Ok {
+            operation,
+            response,
+        });
     }
 
-    pub(crate) fn fail(&self, operation: u64, why: impl ToString) {
-        let why = why.to_string();
-        self.note(Event::Fail { operation, why });
+    pub(crate) fn fail(&self, operation: u64, reason: impl ToString) {
+        let reason = reason.to_string();
+        self.record(Event::Fail { operation, reason });
     }
 
-    pub(crate) fn info(&self, operation: u64, why: impl ToString) {
-        let why = why.to_string();
-        self.note(Event::Info { operation, why });
+    pub(crate) fn info(&self, operation: u64, reason: impl ToString) {
+        let reason = reason.to_string();
+        self.record(Event::Info { operation, reason });
     }
 
+    /// Allocates a connection ID that is unique within the run.
     pub(crate) fn next_connection(&self) -> u32 {
-        self.0.connections.fetch_add(1, Relaxed)
+        self.0.next_connection.fetch_add(1, Relaxed)
     }
 
-    pub(crate) fn seconds(&self) -> f64 {
+    pub(crate) fn elapsed_secs(&self) -> f64 {
         self.0.start.elapsed().as_secs_f64()
     }
 
-    pub(crate) fn run(&self) -> &str {
-        &self.0.run
+    pub(crate) fn run_id(&self) -> &str {
+        &self.0.run_id
     }
 
-    pub(crate) fn tally(&self) -> &Tally {
-        &self.0.tally
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.0.counters
     }
 
-    /// A disk may be full: what is not written down is no proof of anything.
+    /// Fails if a write has failed, for example on a full disk: an incomplete history cannot be
+    /// checked.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
-        match &self.lines().failure {
-            Some(error) => bail!("the history can't be written: {error}"),
+        match &self.writer().error {
+            Some(error) => bail!("cannot write the history: {error}"),
             None => Ok(()),
         }
     }
 
-    /// All that was noted is in the file.
+    /// Flushes all recorded events to the file.
     pub(crate) fn finish(&self) -> anyhow::Result<()> {
-        let mut lines = self.lines();
-        let failure = lines.failure.take();
-        let written = failure.map_or_else(|| lines.file.flush(), Err);
-        written.context("the history could not be written; a full disk?")
+        let mut writer = self.writer();
+        let error = writer.error.take();
+        let result = error.map_or_else(|| writer.file.flush(), Err);
+        result.context("cannot write the history; is the disk full?")
     }
 }

@@ -1,8 +1,9 @@
-//! What a run leaves behind.
+//! The results directory of a harness run, and helpers to read and write its JSON files.
 //!
 //! ```text
 //! results/2030-01-01T12-00-00-mixed-all-process-17/
-//!     report.html  verdict.json  plan.json  binary.json  history.jsonl  nodes/core1.log  rate.svg  ...
+//!     report.html  verdict.json  plan.json  binary.json
+//!     history.jsonl  nodes/core1.log  rate.svg  ...
 //! ```
 
 use std::fs::{self, File};
@@ -16,9 +17,10 @@ use time::OffsetDateTime;
 
 use crate::plan::Settings;
 
-pub(crate) struct Results(pub(crate) PathBuf);
+pub(crate) struct ResultsDir(pub(crate) PathBuf);
 
-impl Results {
+impl ResultsDir {
+    /// Creates a new directory under `parent`, named after the current time and the settings.
     pub(crate) fn new(parent: &Path, settings: &Settings) -> anyhow::Result<Self> {
         let now = OffsetDateTime::now_utc();
         let (date, (hour, minute, second)) = (now.date(), now.to_hms());
@@ -31,16 +33,17 @@ impl Results {
         } = settings;
         let time = format!("{date}T{hour:02}-{minute:02}-{second:02}");
         let name = format!("{time}-{workload}-{nemesis}-{}-{seed}", tier.name());
-        fs::create_dir_all(parent).with_context(|| format!("can't make {}", parent.display()))?;
+        fs::create_dir_all(parent)
+            .with_context(|| format!("cannot create {}", parent.display()))?;
         let mut path = parent.join(&name);
-        // Another run may have made it in this second.
-        for number in 2.. {
+        // Add a suffix if another run with the same settings started in the same second.
+        for suffix in 2.. {
             match fs::create_dir(&path) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                    path = parent.join(format!("{name}-{number}"));
+                    path = parent.join(format!("{name}-{suffix}"));
                 }
-                made => {
-                    made.with_context(|| format!("can't make {}", path.display()))?;
+                result => {
+                    result.with_context(|| format!("cannot create {}", path.display()))?;
                     break;
                 }
             }
@@ -68,18 +71,19 @@ impl Results {
         self.0.join("report.html")
     }
 
-    pub(crate) fn nodes(&self) -> PathBuf {
+    /// The directory for the node logs.
+    pub(crate) fn node_logs(&self) -> PathBuf {
         self.0.join("nodes")
     }
 }
 
-pub(crate) fn store(path: &Path, value: &impl Serialize) -> anyhow::Result<()> {
-    let file = File::create(path).with_context(|| format!("can't write {}", path.display()))?;
-    let written = serde_json::to_writer_pretty(BufWriter::new(file), value);
-    written.with_context(|| format!("can't write {}", path.display()))
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> anyhow::Result<()> {
+    let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
+    let result = serde_json::to_writer_pretty(BufWriter::new(file), value);
+    result.with_context(|| format!("cannot write {}", path.display()))
 }
 
-pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
-    let text = fs::read(path).with_context(|| format!("can't read {}", path.display()))?;
-    serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
+    let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    serde_json::from_slice(&bytes).with_context(|| format!("cannot parse {}", path.display()))
 }

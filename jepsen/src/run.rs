@@ -1,7 +1,7 @@
-//! One run, from a plan to a history.
+//! Executes one test plan against a cluster and records its history.
 //!
 //! ```text
-//! form ─> load: clients, and one fault after the other ─> heal ─> settle ─> census ─> last words
+//! form cluster ─> load with faults ─> heal ─> converge ─> dump state ─> final publishes
 //! ```
 
 use std::collections::BTreeSet;
@@ -11,197 +11,215 @@ use std::time::Duration;
 
 use anyhow::Context;
 use quorate_admin::{ClientError, PageRequest};
-use quorate_checkers::history::{Census, Event, Phase};
+use quorate_checkers::history::{Event, Phase, StateDump};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::client::{self, Client, Place};
+use crate::client::{self, Client, MqttEndpoint};
 use crate::cluster::{Cluster, Node};
 use crate::console;
-use crate::nemesis::Strike;
-use crate::plan::{Deed, Plan};
+use crate::monitor::Monitor;
+use crate::nemesis::ActiveFault;
+use crate::plan::{Op, Plan};
 use crate::recorder::Recorder;
-use crate::watch::Watch;
 
-const PERIOD: Duration = Duration::from_millis(250);
-/// Twice as long as it may take: how late it was is worth knowing.
-const SETTLING: Duration = Duration::from_secs(60);
-/// When nothing has arrived for so long, nothing is under way any more.
-const QUIET: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Twice the limit of the recovery checker, so that the report can show how late a slow recovery
+/// was.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delivery is considered complete once no client has received a message for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 struct Run<'a> {
     plan: &'a Plan,
     cluster: &'a mut Cluster,
     recorder: &'a Recorder,
-    watch: Watch,
+    monitor: Monitor,
     clients: JoinSet<()>,
-    /// Of each client, whether it has what it wants.
-    content: Vec<watch::Receiver<bool>>,
-    told: Instant,
+    /// For each client, whether it is connected and has no outstanding requests.
+    clients_ready: Vec<watch::Receiver<bool>>,
+    last_progress: Instant,
 }
 
-/// Leaves the cluster as it is. Whoever calls this stops it, also when this is given up halfway.
+/// Runs all phases of `plan`. The caller must stop the cluster afterwards, also if this future
+/// fails or is cancelled.
 pub(crate) async fn run(
     plan: &Plan,
     cluster: &mut Cluster,
     recorder: &Recorder,
 ) -> anyhow::Result<()> {
     cluster.form().await?;
-    let places = Arc::new(cluster.places());
-    let (phases, phase) = watch::channel(Phase::Load);
-    recorder.note(Event::Phase(Phase::Load));
-    let (mut clients, mut content) = (JoinSet::new(), Vec::new());
+    let endpoints = Arc::new(cluster.mqtt_endpoints());
+    let (phase_tx, phase_rx) = watch::channel(Phase::Load);
+    recorder.record(Event::Phase(Phase::Load));
+    let (mut clients, mut clients_ready) = (JoinSet::new(), Vec::new());
     for script in &plan.scripts {
-        let places = Arc::clone(&places);
-        let (client, is_content) =
-            Client::new(script.clone(), places, recorder.clone(), phase.clone());
+        let endpoints = Arc::clone(&endpoints);
+        let (client, is_ready) = Client::new(
+            script.clone(),
+            endpoints,
+            recorder.clone(),
+            phase_rx.clone(),
+        );
         clients.spawn(client.run());
-        content.push(is_content);
+        clients_ready.push(is_ready);
     }
     let mut run = Run {
-        watch: Watch::new(cluster, recorder),
+        monitor: Monitor::new(cluster, recorder),
         clients,
         plan,
         cluster,
         recorder,
-        content,
-        told: Instant::now(),
+        clients_ready,
+        last_progress: Instant::now(),
     };
-    run.load().await?;
-    run.enter(&phases, Phase::Healed);
-    if run.settle().await? {
-        run.enter(&phases, Phase::Settled);
+    run.run_load().await?;
+    run.enter_phase(&phase_tx, Phase::Healed);
+    if run.await_convergence().await? {
+        run.enter_phase(&phase_tx, Phase::Converged);
         run.await_quiet().await?;
-        run.take_census().await;
-        run.read_retained(&places).await;
-        run.enter(&phases, Phase::LastWords);
-        // Whoever is not done by then never will be.
-        run.settle().await?;
+        run.record_state_dumps().await;
+        run.read_retained(&endpoints).await;
+        run.enter_phase(&phase_tx, Phase::FinalPublish);
+        // Ignore a timeout here: the checkers report any operation that is still incomplete.
+        run.await_convergence().await?;
         run.await_quiet().await?;
     }
-    run.watch.read_views(run.cluster);
-    run.enter(&phases, Phase::Over);
+    run.monitor.read_views(run.cluster);
+    run.enter_phase(&phase_tx, Phase::Finished);
     Ok(())
 }
 
 impl Run<'_> {
-    fn enter(&self, phases: &watch::Sender<Phase>, phase: Phase) {
-        self.recorder.note(Event::Phase(phase));
-        phases.send_replace(phase);
+    fn enter_phase(&self, phase_tx: &watch::Sender<Phase>, phase: Phase) {
+        self.recorder.record(Event::Phase(phase));
+        phase_tx.send_replace(phase);
     }
 
-    /// Clients act by themselves; here the faults come and go.
-    async fn load(&mut self) -> anyhow::Result<()> {
-        let began = Instant::now();
-        let at = |ms| began + Duration::from_millis(ms);
-        let mut former = None;
-        for (number, fault) in self.plan.faults.iter().enumerate() {
-            self.pass_with(former.as_mut(), at(fault.from_ms)).await?;
-            let strike = Strike::begin(number as u32, fault, self.cluster, self.recorder).await?;
-            console::tell(format_args!(
+    /// Injects and heals the planned faults in turn, while the client tasks generate load.
+    async fn run_load(&mut self) -> anyhow::Result<()> {
+        let start = Instant::now();
+        let instant_at = |ms| start + Duration::from_millis(ms);
+        let mut last_fault = None;
+        for (index, fault) in self.plan.faults.iter().enumerate() {
+            self.observe_fault_until(last_fault.as_mut(), instant_at(fault.start_ms))
+                .await?;
+            let active_fault =
+                ActiveFault::inject(index as u32, fault, self.cluster, self.recorder).await?;
+            console::print_err(format_args!(
                 "  {:>5.1} s  {}",
-                self.recorder.seconds(),
-                strike.what
+                self.recorder.elapsed_secs(),
+                active_fault.description
             ));
-            let strike = former.insert(strike);
-            self.pass_with(Some(strike), at(fault.to_ms)).await?;
-            strike.end(self.cluster).await?;
-            console::tell(format_args!(
-                "  {:>5.1} s  all is well again",
-                self.recorder.seconds()
+            let active_fault = last_fault.insert(active_fault);
+            self.observe_fault_until(Some(active_fault), instant_at(fault.end_ms))
+                .await?;
+            active_fault.heal(self.cluster).await?;
+            console::print_err(format_args!(
+                "  {:>5.1} s  fault healed",
+                self.recorder.elapsed_secs()
             ));
         }
-        self.pass_with(former.as_mut(), at(self.plan.settings.time * 1_000))
-            .await
+        self.observe_fault_until(
+            last_fault.as_mut(),
+            instant_at(self.plan.settings.time * 1_000),
+        )
+        .await
     }
 
-    /// Waits, and looks what comes of a fault.
-    async fn pass_with(
+    /// Like `supervise_until`, but also looks for evidence that the fault took effect.
+    async fn observe_fault_until(
         &mut self,
-        mut strike: Option<&mut Strike>,
-        until: Instant,
+        mut active_fault: Option<&mut ActiveFault>,
+        deadline: Instant,
     ) -> anyhow::Result<()> {
-        while Instant::now() < until {
-            self.pass(until.min(Instant::now() + 2 * PERIOD)).await?;
-            if let Some(strike) = &mut strike {
-                strike.look(self.cluster).await?;
+        while Instant::now() < deadline {
+            self.supervise_until(deadline.min(Instant::now() + 2 * POLL_INTERVAL))
+                .await?;
+            if let Some(active_fault) = &mut active_fault {
+                active_fault.try_confirm(self.cluster).await?;
             }
         }
         Ok(())
     }
 
-    /// Waits, with an eye on the nodes.
-    async fn pass(&mut self, until: Instant) -> anyhow::Result<()> {
-        while Instant::now() < until {
-            sleep_until(until.min(Instant::now() + PERIOD)).await;
+    /// Waits until `deadline` while monitoring the nodes and restarting any that exit.
+    async fn supervise_until(&mut self, deadline: Instant) -> anyhow::Result<()> {
+        while Instant::now() < deadline {
+            sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
             self.recorder.check()?;
-            self.watch.look(self.cluster).await;
-            while let Some(ended) = self.clients.try_join_next() {
-                ended.context("a client has failed, which is a bug of the harness")?;
+            self.monitor.poll(self.cluster).await;
+            while let Some(result) = self.clients.try_join_next() {
+                result.context("a client task panicked; this is a bug in the harness")?;
             }
             for node in &mut self.cluster.nodes {
-                // One whose disk fails would only end again.
-                if node.ended().is_some() && !node.machine.has_bad_disk {
+                // A node whose disk is still failing would exit again immediately.
+                if node.poll_exit().is_some() && !node.machine.is_disk_failing {
                     node.start()?;
                 }
             }
-            self.tell();
+            self.print_progress();
         }
         Ok(())
     }
 
-    fn tell(&mut self) {
-        if self.told.elapsed() < Duration::from_secs(10) {
+    fn print_progress(&mut self) {
+        if self.last_progress.elapsed() < Duration::from_secs(10) {
             return;
         }
-        self.told = Instant::now();
-        let tally = self.recorder.tally();
-        console::tell(format_args!(
-            "  {} operations done, {} failed or open; {} messages received",
-            tally.ok.load(Relaxed),
-            tally.failed.load(Relaxed),
-            tally.received.load(Relaxed)
+        self.last_progress = Instant::now();
+        let counters = self.recorder.counters();
+        console::print_err(format_args!(
+            "  {} operations ok, {} failed or indeterminate; {} messages received",
+            counters.ok.load(Relaxed),
+            counters.failed.load(Relaxed),
+            counters.received.load(Relaxed)
         ));
     }
 
-    /// Returns whether the cluster is whole again.
-    async fn settle(&mut self) -> anyhow::Result<bool> {
-        let end = Instant::now() + SETTLING;
+    /// Waits until the nodes have converged and all clients are ready. Returns `false` on timeout.
+    async fn await_convergence(&mut self) -> anyhow::Result<bool> {
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
-            self.pass(Instant::now() + PERIOD).await?;
-            let unrest = self.cluster.unrest().await;
-            let waiting = self.content.iter().filter(|it| !*it.borrow()).count();
-            let unrest = match (unrest, waiting) {
+            self.supervise_until(Instant::now() + POLL_INTERVAL).await?;
+            let problem = self.cluster.convergence_problem().await;
+            let unready = self
+                .clients_ready
+                .iter()
+                .filter(|is_ready| !*is_ready.borrow())
+                .count();
+            let problem = match (problem, unready) {
                 (None, 0) => return Ok(true),
-                (None, waiting) => format!("{waiting} clients are not served"),
-                (Some(unrest), _) => unrest,
+                (None, unready) => format!("{unready} clients are not ready"),
+                (Some(problem), _) => problem,
             };
-            if Instant::now() > end {
-                console::tell(format_args!("  the cluster does not settle: {unrest}"));
+            if Instant::now() > deadline {
+                console::print_err(format_args!("  the cluster did not converge: {problem}"));
                 return Ok(false);
             }
         }
     }
 
-    /// A slow machine may have much to deliver.
+    /// Waits until clients stop receiving messages. A slow machine may have a large backlog to
+    /// deliver.
     async fn await_quiet(&mut self) -> anyhow::Result<()> {
-        let end = Instant::now() + SETTLING;
-        let mut before = None;
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
+        let mut last_received = None;
         loop {
-            let received = self.recorder.tally().received.load(Relaxed);
-            if before.replace(received) == Some(received) || Instant::now() > end {
+            let received = self.recorder.counters().received.load(Relaxed);
+            if last_received.replace(received) == Some(received) || Instant::now() > deadline {
                 return Ok(());
             }
-            self.pass(Instant::now() + QUIET).await?;
+            self.supervise_until(Instant::now() + QUIET_PERIOD).await?;
         }
     }
 
-    /// As somebody would see it who comes to any of the nodes now.
-    async fn read_retained(&self, places: &[Place]) {
+    /// Reads every retained topic of the plan from each replicant, using a new client.
+    async fn read_retained(&self, endpoints: &[MqttEndpoint]) {
         let steps = self.plan.scripts.iter().flat_map(|script| &script.steps);
-        let topics = steps.filter_map(|step| match &step.deed {
-            Deed::Publish {
+        let topics = steps.filter_map(|step| match &step.op {
+            Op::Publish {
                 topic,
                 retain: true,
                 ..
@@ -210,63 +228,64 @@ impl Run<'_> {
         });
         let topics: BTreeSet<String> = topics.collect();
         if !topics.is_empty() {
-            let reads = places
+            let reads = endpoints
                 .iter()
-                .map(|place| client::read(self.recorder, place, &topics));
+                .map(|endpoint| client::read_retained(self.recorder, endpoint, &topics));
             futures::future::join_all(reads).await;
         }
     }
 
-    async fn take_census(&self) {
+    /// Records the routes and clients that each member lists through its admin API.
+    async fn record_state_dumps(&self) {
         for node in self.cluster.nodes.iter().filter(|node| node.is_member) {
-            let census = self.census_of(node).await;
-            self.recorder.note(match census {
-                Ok(census) => Event::Census(census),
-                Err(error) => Event::Command {
-                    what: format!("asking {} for its routes and clients", node.name),
-                    refusal: Some(error.to_string()),
+            let dump = self.dump_state(node).await;
+            self.recorder.record(match dump {
+                Ok(dump) => Event::StateDump(dump),
+                Err(error) => Event::AdminCommand {
+                    description: format!("listing the routes and clients of {}", node.name),
+                    error: Some(error.to_string()),
                 },
             });
         }
     }
 
-    async fn census_of(&self, node: &Node) -> Result<Census, ClientError> {
-        let short = |full: &str| {
+    async fn dump_state(&self, node: &Node) -> Result<StateDump, ClientError> {
+        let short_name = |full_name: &str| {
             let mut nodes = self.cluster.nodes.iter();
-            let node = nodes.find(|node| node.full_name == full);
-            node.map_or_else(|| full.to_owned(), |node| node.name.clone())
+            let node = nodes.find(|node| node.full_name == full_name);
+            node.map_or_else(|| full_name.to_owned(), |node| node.name.clone())
         };
-        let client = node.client();
-        let mut census = Census {
+        let client = node.admin_client();
+        let mut dump = StateDump {
             node: node.name.clone(),
             routes: Vec::new(),
             clients: Vec::new(),
         };
-        let mut from = Some(String::new());
-        while let Some(first) = from.take() {
-            let page = client.list_routes(&span(first)).await?;
+        let mut cursor = Some(String::new());
+        while let Some(page_start) = cursor.take() {
+            let page = client.list_routes(&page_request(page_start)).await?;
             let routes = page.routes.into_iter().map(|route| {
-                let nodes = route.nodes.iter().map(|node| short(node));
+                let nodes = route.nodes.iter().map(|node| short_name(node));
                 (route.filter, nodes.collect())
             });
-            census.routes.extend(routes);
-            from = page.next;
+            dump.routes.extend(routes);
+            cursor = page.next;
         }
-        let mut from = Some(String::new());
-        while let Some(first) = from.take() {
-            let page = client.list_clients(&span(first)).await?;
+        let mut cursor = Some(String::new());
+        while let Some(page_start) = cursor.take() {
+            let page = client.list_clients(&page_request(page_start)).await?;
             let clients = page.clients.into_iter();
-            let clients = clients.map(|client| (client.id, short(&client.node)));
-            census.clients.extend(clients);
-            from = page.next;
+            let clients = clients.map(|client| (client.id, short_name(&client.node)));
+            dump.clients.extend(clients);
+            cursor = page.next;
         }
-        Ok(census)
+        Ok(dump)
     }
 }
 
-fn span(first: String) -> PageRequest {
+fn page_request(page_start: String) -> PageRequest {
     PageRequest {
-        from: (!first.is_empty()).then_some(first),
-        limit: PageRequest::MAX,
+        from: (!page_start.is_empty()).then_some(page_start),
+        limit: PageRequest::MAX_LIMIT,
     }
 }

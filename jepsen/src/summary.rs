@@ -1,4 +1,4 @@
-//! Many runs in a table.
+//! `jepsen summary`: aggregates the verdicts of many runs into a Markdown table.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,9 +8,10 @@ use anyhow::{Context, ensure};
 
 use crate::console;
 use crate::plan::Plan;
-use crate::results::{self, Results};
-use crate::verdict::{Decision, Verdict};
+use crate::results::{self, ResultsDir};
+use crate::verdict::{Validity, Verdict};
 
+/// Totals for the runs that share a workload, nemesis and tier.
 #[derive(Default)]
 struct Row {
     runs: usize,
@@ -22,24 +23,25 @@ struct Row {
     unknown: usize,
 }
 
-/// By what was run in which tier. As good as the worst of them.
-pub(crate) fn print(dir: &Path) -> anyhow::Result<Decision> {
+/// Prints one row per workload, nemesis and tier for the runs in `dir`, and returns the worst
+/// result among them.
+pub(crate) fn print(dir: &Path) -> anyhow::Result<Validity> {
     let mut rows = BTreeMap::<(String, String, String), Row>::new();
-    let folders = fs::read_dir(dir).with_context(|| format!("can't read {}", dir.display()))?;
-    let mut left_out = 0;
-    for folder in folders {
-        let results = Results(folder?.path());
+    let entries = fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
+    let mut skipped = 0;
+    for entry in entries {
+        let results = ResultsDir(entry?.path());
         if !results.plan().exists() {
             continue;
         }
-        let plan = results::load::<Plan>(&results.plan());
-        let verdict = results::load::<Verdict>(&results.verdict());
+        let plan = results::read_json::<Plan>(&results.plan());
+        let verdict = results::read_json::<Verdict>(&results.verdict());
         let (plan, verdict) = match plan.and_then(|plan| Ok((plan, verdict?))) {
-            Ok(both) => both,
-            // It was interrupted, or still runs.
+            Ok(loaded) => loaded,
+            // The run was interrupted or is still in progress.
             Err(error) => {
-                console::tell(format_args!("left out: {error:#}"));
-                left_out += 1;
+                console::print_err(format_args!("skipping run: {error:#}"));
+                skipped += 1;
                 continue;
             }
         };
@@ -47,29 +49,25 @@ pub(crate) fn print(dir: &Path) -> anyhow::Result<Decision> {
         let key = (settings.workload, settings.nemesis, settings.tier.name());
         let row = rows.entry(key).or_default();
         row.runs += 1;
-        row.seconds += verdict.figures.seconds;
-        row.faults += verdict.figures.faults;
-        row.operations += verdict.figures.operations;
-        row.received += verdict.figures.received;
-        row.invalid += usize::from(verdict.decision == Decision::Invalid);
-        row.unknown += usize::from(verdict.decision == Decision::Unknown);
+        row.seconds += verdict.totals.seconds;
+        row.faults += verdict.totals.faults;
+        row.operations += verdict.totals.operations;
+        row.received += verdict.totals.received;
+        row.invalid += usize::from(verdict.validity == Validity::Invalid);
+        row.unknown += usize::from(verdict.validity == Validity::Unknown);
     }
-    ensure!(
-        !rows.is_empty(),
-        "there is no finished run in {}",
-        dir.display()
-    );
-    console::say(
+    ensure!(!rows.is_empty(), "no finished runs in {}", dir.display());
+    console::print_out(
         "| workload | nemesis | tier | runs | minutes | faults | operations | messages | result |",
     );
-    console::say("| --- | --- | --- | ---: | ---: | ---: | ---: | ---: | --- |");
+    console::print_out("| --- | --- | --- | ---: | ---: | ---: | ---: | ---: | --- |");
     for ((workload, nemesis, tier), row) in &rows {
         let result = match (row.invalid, row.unknown) {
             (0, 0) => "all valid".to_owned(),
             (0, unknown) => format!("{unknown} unknown"),
             (invalid, unknown) => format!("{invalid} INVALID, {unknown} unknown"),
         };
-        console::say(format_args!(
+        console::print_out(format_args!(
             "| {workload} | {nemesis} | {tier} | {} | {:.1} | {} | {} | {} | {result} |",
             row.runs,
             row.seconds / 60.0,
@@ -78,13 +76,13 @@ pub(crate) fn print(dir: &Path) -> anyhow::Result<Decision> {
             row.received
         ));
     }
-    if left_out > 0 {
-        console::say(format_args!("\n{left_out} runs have no verdict."));
+    if skipped > 0 {
+        console::print_out(format_args!("\n{skipped} runs have no verdict."));
     }
     let sum = |count: fn(&Row) -> usize| rows.values().map(count).sum::<usize>();
     Ok(match (sum(|row| row.invalid), sum(|row| row.unknown)) {
-        (0, 0) => Decision::Valid,
-        (0, _) => Decision::Unknown,
-        _ => Decision::Invalid,
+        (0, 0) => Validity::Valid,
+        (0, _) => Validity::Unknown,
+        _ => Validity::Invalid,
     })
 }

@@ -1,4 +1,8 @@
-//! How much of the machine a run may use: the more, the more real its faults.
+//! Tiers: the levels of isolation at which the harness can run a cluster. Higher tiers need more
+//! privileges and inject more realistic faults.
+//!
+//! This module checks each tier's requirements and re-executes the harness in the namespaces that
+//! the tier needs.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -13,43 +17,45 @@ use crate::console;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Tier {
-    /// The last of these that works here
+    /// The highest tier that this machine supports
     Auto,
-    /// Plain processes, with relays for the network between them. Needs nothing
+    /// Plain processes connected through UDP relays. Needs no privileges
     Process,
-    /// A network of the kernel's for each node, in a namespace of one's own. Needs no root
+    /// A network namespace for each node, inside a user namespace. Does not need root
     Userns,
-    /// The same, and disks that lose their power or are full. Needs root
+    /// Network namespaces, plus loop devices that can fill up or lose power. Needs root
     Root,
 }
 
-/// Set for a process that is in its namespaces.
-const INSIDE: &str = "JEPSEN_INSIDE";
+/// Environment variable that holds the tier's name once the harness has re-executed itself in new
+/// namespaces.
+const ACTIVE_TIER_ENV: &str = "JEPSEN_INSIDE";
 
-/// Something that a tier depends on: a command that works, or what is missing.
-struct Need {
-    what: &'static str,
-    command: &'static str,
+/// A prerequisite of a tier.
+struct Requirement {
+    description: &'static str,
+    /// A shell command that succeeds if the requirement is met.
+    probe: &'static str,
     remedy: &'static str,
 }
 
-const COMPILER: Need = Need {
-    what: "a C compiler, for disks that fail and clocks that are wrong",
-    command: "cc --version",
-    remedy: "install gcc or clang, which the build needs as well",
+const C_COMPILER: Requirement = Requirement {
+    description: "a C compiler, for disk and clock faults",
+    probe: "cc --version",
+    remedy: "install gcc or clang, which the build also needs",
 };
-const ROUTER: Need = Need {
-    what: "ip, for networks",
-    command: "ip -V",
+const IPROUTE2: Requirement = Requirement {
+    description: "ip, to set up network namespaces",
+    probe: "ip -V",
     remedy: "install iproute2",
 };
-const FILTER: Need = Need {
-    what: "nft, for rules that drop packets",
-    command: "nft --version",
+const NFTABLES: Requirement = Requirement {
+    description: "nft, to drop packets",
+    probe: "nft --version",
     remedy: "install nftables",
 };
 
-/// All that the network between the nodes is made of.
+/// Arguments for `unshare` that exercise every kernel feature needed by the namespace network.
 macro_rules! namespaces {
     () => {
         "--net --mount sh -c 'mount -t tmpfs tmpfs /run && ip netns add a \
@@ -61,74 +67,80 @@ macro_rules! namespaces {
 impl Tier {
     const ALL: [Self; 3] = [Self::Process, Self::Userns, Self::Root];
 
-    fn needs(self) -> Vec<Need> {
+    fn requirements(self) -> Vec<Requirement> {
         match self {
-            Self::Auto | Self::Process => vec![COMPILER],
+            Self::Auto | Self::Process => vec![C_COMPILER],
             Self::Userns => vec![
-                COMPILER,
-                ROUTER,
-                FILTER,
-                Need {
-                    what: "user namespaces, with networks and mounts in them",
-                    command: concat!("unshare --user --map-root-user ", namespaces!()),
-                    remedy: "sysctl user.max_user_namespaces and, on Ubuntu, \
-                             kernel.apparmor_restrict_unprivileged_userns=0 allow them",
+                C_COMPILER,
+                IPROUTE2,
+                NFTABLES,
+                Requirement {
+                    description: "user namespaces with nested network and mount namespaces",
+                    probe: concat!("unshare --user --map-root-user ", namespaces!()),
+                    remedy: "set the sysctl user.max_user_namespaces above 0 and, on Ubuntu, \
+                             kernel.apparmor_restrict_unprivileged_userns=0",
                 },
             ],
             Self::Root => vec![
-                COMPILER,
-                ROUTER,
-                FILTER,
-                Need {
-                    what: "root, for disks",
-                    command: "test $(id -u) = 0 || { echo you are somebody else >&2; false; }",
-                    remedy: "sudo, with the same command",
+                C_COMPILER,
+                IPROUTE2,
+                NFTABLES,
+                Requirement {
+                    description: "root, to mount loop devices",
+                    probe: "test $(id -u) = 0 || { echo not running as root >&2; false; }",
+                    remedy: "run the same command with sudo",
                 },
-                Need {
-                    what: "loop devices with ext4",
-                    command: "mkfs.ext4 -V && losetup --find",
+                Requirement {
+                    description: "loop devices with ext4",
+                    probe: "mkfs.ext4 -V && losetup --find",
                     remedy: "install e2fsprogs; a container may have to be privileged",
                 },
-                Need {
-                    what: "namespaces",
-                    command: concat!("unshare ", namespaces!()),
+                Requirement {
+                    description: "namespaces",
+                    probe: concat!("unshare ", namespaces!()),
                     remedy: "a container may have to be privileged",
                 },
             ],
         }
     }
 
-    fn missing(self) -> Vec<(Need, String)> {
-        let needs = self.needs().into_iter();
-        needs
-            .filter_map(|need| {
-                let why = need.refusal()?;
-                Some((need, why))
+    /// Returns each requirement that this machine does not meet, with the reason.
+    fn unmet_requirements(self) -> Vec<(Requirement, String)> {
+        let requirements = self.requirements().into_iter();
+        requirements
+            .filter_map(|requirement| {
+                let reason = requirement.failure_reason()?;
+                Some((requirement, reason))
             })
             .collect()
     }
 
-    /// The last that works, if it is not named.
+    /// Resolves `Auto` to the highest available tier. Fails if the tier's requirements are not met.
     fn resolve(self) -> anyhow::Result<Self> {
         if self == Self::Auto {
-            let works = |tier: &Self| tier.missing().is_empty();
-            let last = Self::ALL.into_iter().rfind(works);
-            return last.map_or_else(|| Self::Process.resolve(), Ok);
+            let is_available = |tier: &Self| tier.unmet_requirements().is_empty();
+            let highest = Self::ALL.into_iter().rfind(is_available);
+            return highest.map_or_else(|| Self::Process.resolve(), Ok);
         }
-        match self.missing().first() {
-            Some((need, why)) => {
-                bail!("this tier needs {}: {why}; {}", need.what, need.remedy)
+        match self.unmet_requirements().first() {
+            Some((requirement, reason)) => {
+                bail!(
+                    "this tier needs {}: {reason}; {}",
+                    requirement.description,
+                    requirement.remedy
+                )
             }
             None => Ok(self),
         }
     }
 
-    /// Returns in a process that has what this tier needs. The namespaces, and all that is made in
-    /// them, are gone with the last process of the run.
+    /// Resolves the tier and, if it needs namespaces, re-executes the harness inside them. In that
+    /// case only the new process returns from this call. The kernel removes the namespaces when the
+    /// last process of the run exits.
     pub(crate) fn enter(self, arguments: &[OsString]) -> anyhow::Result<Self> {
-        if let Some(inside) = std::env::var_os(INSIDE) {
-            let inside = inside.to_string_lossy();
-            return Self::from_str(&inside, false).map_err(anyhow::Error::msg);
+        if let Some(tier_name) = std::env::var_os(ACTIVE_TIER_ENV) {
+            let tier_name = tier_name.to_string_lossy();
+            return Self::from_str(&tier_name, false).map_err(anyhow::Error::msg);
         }
         let tier = self.resolve()?;
         let flags: &[&str] = match tier {
@@ -136,10 +148,12 @@ impl Tier {
             Self::Userns => &["--user", "--map-root-user", "--net", "--mount"],
             Self::Root => &["--net", "--mount"],
         };
-        let mut again = Command::new("unshare");
-        again.args(flags).arg("--").arg(std::env::current_exe()?);
-        again.args(&arguments[1..]).env(INSIDE, tier.name());
-        Err(again.exec()).context("can't run unshare")
+        let mut unshare = Command::new("unshare");
+        unshare.args(flags).arg("--").arg(std::env::current_exe()?);
+        unshare
+            .args(&arguments[1..])
+            .env(ACTIVE_TIER_ENV, tier.name());
+        Err(unshare.exec()).context("cannot run unshare")
     }
 
     pub(crate) fn name(self) -> String {
@@ -148,38 +162,41 @@ impl Tier {
     }
 }
 
-impl Need {
-    /// What the command says when it fails.
-    fn refusal(&self) -> Option<String> {
-        let output = Command::new("sh").args(["-c", self.command]).output();
+impl Requirement {
+    /// Runs the probe. If it fails, returns the last line of its error output.
+    fn failure_reason(&self) -> Option<String> {
+        let output = Command::new("sh").args(["-c", self.probe]).output();
         match output {
             Ok(output) if output.status.success() => None,
             Ok(output) => {
-                let said = String::from_utf8_lossy(&output.stderr);
-                let last = said.lines().last().unwrap_or("it does not work");
-                Some(last.trim().to_owned())
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                let last_line = stderr.lines().last().unwrap_or("the probe command failed");
+                Some(last_line.trim().to_owned())
             }
             Err(error) => Some(error.to_string()),
         }
     }
 }
 
-/// Tells which tiers work here, and why the others do not. Returns whether one does.
-pub(crate) fn examine() -> bool {
-    let mut works = false;
+/// Prints which tiers are available and what the others lack. Returns whether any is available.
+pub(crate) fn print_availability() -> bool {
+    let mut any_available = false;
     for tier in Tier::ALL {
-        let missing = tier.missing();
-        works |= missing.is_empty();
-        let state = if missing.is_empty() {
-            "works"
+        let unmet = tier.unmet_requirements();
+        any_available |= unmet.is_empty();
+        let state = if unmet.is_empty() {
+            "available"
         } else {
-            "does not work here"
+            "unavailable"
         };
-        console::say(format_args!("{:<8} {state}", tier.name()));
-        for (need, why) in missing {
-            console::say(format_args!("         needs {}: {why}", need.what));
-            console::say(format_args!("         -> {}", need.remedy));
+        console::print_out(format_args!("{:<8} {state}", tier.name()));
+        for (requirement, reason) in unmet {
+            console::print_out(format_args!(
+                "         needs {}: {reason}",
+                requirement.description
+            ));
+            console::print_out(format_args!("         -> {}", requirement.remedy));
         }
     }
-    works
+    any_available
 }

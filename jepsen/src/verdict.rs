@@ -1,4 +1,5 @@
-//! What is said of a run, and why.
+//! Runs all property checkers on a recorded history and classifies the run as valid, invalid or
+//! unknown.
 
 use std::fmt;
 use std::fs::File;
@@ -7,138 +8,160 @@ use std::path::Path;
 
 use anyhow::Context;
 use quorate_checkers::history::{self, Entry, Phase};
-use quorate_checkers::promises::{self, CheckResult, Violation};
-use quorate_checkers::story::IndexedHistory;
+use quorate_checkers::indexed::IndexedHistory;
+use quorate_checkers::properties::{self, CheckResult, Violation};
 use serde::{Deserialize, Serialize};
 
-use crate::plan::{Deed, Plan};
+use crate::plan::{Op, Plan};
 
-/// Fewer than that of a hundred planned operations done, and the run says nothing.
-const LEAST_PERCENT: usize = 50;
+/// A run is inconclusive if less than this percentage of its planned operations succeeded.
+const MIN_SUCCESS_PERCENT: usize = 50;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Decision {
+pub(crate) enum Validity {
     Valid,
     Invalid,
-    /// Nothing was wrong, but too little has happened to say more.
+    /// No violation was found, but the run exercised too little to be conclusive.
     Unknown,
 }
 
+/// The outcome of a run, stored as `verdict.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Verdict {
-    pub(crate) decision: Decision,
-    /// Why it is not valid, the first thing first.
+    pub(crate) validity: Validity,
+    /// Why the run is not valid: its violations, earliest first, or the reasons it is inconclusive.
     pub(crate) reasons: Vec<String>,
-    pub(crate) promises: Vec<Kept>,
-    pub(crate) figures: Figures,
+    pub(crate) properties: Vec<PropertyResult>,
+    pub(crate) totals: RunTotals,
 }
 
-/// How much a run was.
+/// The duration of a run and the amount of activity in it.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct Figures {
+pub(crate) struct RunTotals {
     pub(crate) seconds: f64,
     pub(crate) operations: usize,
     pub(crate) received: usize,
     pub(crate) faults: usize,
 }
 
+/// The result of checking one property.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct PropertyResult {
     pub(crate) name: String,
-    pub(crate) text: String,
+    pub(crate) description: String,
     #[serde(flatten)]
-    pub(crate) judgement: CheckResult,
+    pub(crate) result: CheckResult,
 }
 
 impl Verdict {
-    pub(crate) fn of(plan: &Plan, story: &IndexedHistory) -> Self {
-        let promises = promises::ALL.iter().map(|promise| Kept {
-            name: promise.name.to_owned(),
-            text: promise.text.to_owned(),
-            judgement: promise.judge(story),
+    pub(crate) fn analyse(plan: &Plan, history: &IndexedHistory) -> Self {
+        let properties = properties::ALL.iter().map(|property| PropertyResult {
+            name: property.name.to_owned(),
+            description: property.description.to_owned(),
+            result: property.check(history),
         });
-        let promises: Vec<Kept> = promises.collect();
-        let violations = in_order(&promises).map(|it| it.what.clone());
+        let properties: Vec<PropertyResult> = properties.collect();
+        let violations =
+            sorted_violations(&properties).map(|violation| violation.description.clone());
         let violations: Vec<String> = violations.collect();
-        let doubts = doubts(plan, story, &promises);
-        let (decision, reasons) = match (violations.is_empty(), doubts.is_empty()) {
-            (false, _) => (Decision::Invalid, violations),
-            (true, false) => (Decision::Unknown, doubts),
-            (true, true) => (Decision::Valid, Vec::new()),
+        let inconclusive = inconclusive_reasons(plan, history, &properties);
+        let (validity, reasons) = match (violations.is_empty(), inconclusive.is_empty()) {
+            (false, _) => (Validity::Invalid, violations),
+            (true, false) => (Validity::Unknown, inconclusive),
+            (true, true) => (Validity::Valid, Vec::new()),
         };
         Self {
-            decision,
+            validity,
             reasons,
-            promises,
-            figures: Figures::of(story),
+            properties,
+            totals: RunTotals::from_history(history),
         }
     }
 
-    /// What was wrong first.
-    pub(crate) fn first(&self) -> Option<&Violation> {
-        in_order(&self.promises).next()
+    /// The violation that ended earliest.
+    pub(crate) fn first_violation(&self) -> Option<&Violation> {
+        sorted_violations(&self.properties).next()
     }
 }
 
-fn in_order(promises: &[Kept]) -> impl Iterator<Item = &Violation> {
-    let violations = promises.iter().flat_map(|it| &it.judgement.violations);
+fn sorted_violations(properties: &[PropertyResult]) -> impl Iterator<Item = &Violation> {
+    let violations = properties
+        .iter()
+        .flat_map(|property| &property.result.violations);
     let mut violations: Vec<&Violation> = violations.collect();
     violations.sort_by_key(|violation| violation.span.end);
     violations.into_iter()
 }
 
-impl Figures {
-    fn of(story: &IndexedHistory) -> Self {
-        let receipts = story.sessions.iter().map(|session| session.receipts.len());
+impl RunTotals {
+    fn from_history(history: &IndexedHistory) -> Self {
+        let received_counts = history
+            .sessions
+            .iter()
+            .map(|session| session.received.len());
         Self {
-            seconds: story.end as f64 / 1e6,
-            operations: story.operations_begun,
-            received: receipts.sum(),
-            faults: story.faults.len(),
+            seconds: history.end as f64 / 1e6,
+            operations: history.operations_invoked,
+            received: received_counts.sum(),
+            faults: history.faults.len(),
         }
     }
 }
 
-/// Why a run without violations proves less than it should.
-fn doubts(plan: &Plan, story: &IndexedHistory, promises: &[Kept]) -> Vec<String> {
-    let mut doubts = Vec::new();
-    if story.phase(Phase::Over).is_none() {
-        doubts.push("The run was not finished.".to_owned());
+/// Returns the reasons why the run is inconclusive even if it has no violations.
+fn inconclusive_reasons(
+    plan: &Plan,
+    history: &IndexedHistory,
+    properties: &[PropertyResult],
+) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if history.phase(Phase::Finished).is_none() {
+        reasons.push("The run did not finish.".to_owned());
     }
-    for fault in story.faults.iter().filter(|it| it.evidence.is_none()) {
-        doubts.push(format!(
-            "A fault has not done what it should: {}.",
-            fault.what
+    for fault in history
+        .faults
+        .iter()
+        .filter(|fault| fault.evidence.is_none())
+    {
+        reasons.push(format!(
+            "A fault had no observable effect: {}.",
+            fault.description
         ));
     }
     let steps = plan.scripts.iter().flat_map(|script| &script.steps);
-    let is_asked = |deed: &Deed| !matches!(deed, Deed::Leave { .. } | Deed::Move { .. });
-    let planned = steps.filter(|step| is_asked(&step.deed)).count();
-    let done = story.operations_done;
-    if done * 100 < planned * LEAST_PERCENT {
-        doubts.push(format!("Only {done} of {planned} operations were done."));
+    let is_request = |op: &Op| !matches!(op, Op::Disconnect { .. } | Op::Takeover { .. });
+    let planned = steps.filter(|step| is_request(&step.op)).count();
+    let succeeded = history.operations_succeeded;
+    if succeeded * 100 < planned * MIN_SUCCESS_PERCENT {
+        reasons.push(format!(
+            "Only {succeeded} of {planned} planned operations succeeded."
+        ));
     }
-    if story.connections.values().all(|it| it.entered.is_none()) {
-        doubts.push("No client was ever let in.".to_owned());
+    if history
+        .connections
+        .values()
+        .all(|connection| connection.connected_at.is_none())
+    {
+        reasons.push("No client ever connected.".to_owned());
     }
-    for name in ["equal views", "no ghosts", "recovery"] {
-        if promises
+    for name in ["equal views", "no stale entries", "recovery"] {
+        if properties
             .iter()
-            .any(|it| it.name == name && it.judgement.checked == 0)
+            .any(|property| property.name == name && property.result.checked == 0)
         {
-            doubts.push(format!("Nothing was checked for the promise {name:?}."));
+            reasons.push(format!("Nothing was checked for the property {name:?}."));
         }
     }
-    doubts
+    reasons
 }
 
 pub(crate) fn read_history(path: &Path) -> anyhow::Result<Vec<Entry>> {
-    let file = File::open(path).with_context(|| format!("can't read {}", path.display()))?;
+    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
     history::read(BufReader::new(file)).with_context(|| path.display().to_string())
 }
 
-impl fmt::Display for Decision {
+impl fmt::Display for Validity {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Valid => "valid",

@@ -1,10 +1,10 @@
-//! The numbers that identify and order things, each its own type.
+//! Strongly typed IDs, counters and timestamps used throughout the cluster state.
 
 use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-macro_rules! number {
+macro_rules! integer_newtype {
     ($(#[$doc:meta])* $name:ident($inner:ty), $format:literal) => {
         $(#[$doc])*
         #[derive(
@@ -36,55 +36,59 @@ macro_rules! number {
     };
 }
 
-number! {
-    /// The identity of a node: random, made at its first start. Name and
-    /// address are attributes of it.
+integer_newtype! {
+    /// A node's identity, generated randomly at its first start. Its name and addresses are only
+    /// attributes.
     NodeId(u64), "{:016x}"
 }
-number! {
-    /// Grows by one at every start of a node; fences what an earlier life left.
+integer_newtype! {
+    /// Increases whenever a node restarts or rejoins after its lease expired. Requests from older
+    /// incarnations are rejected.
     Incarnation(u64), "{}"
 }
-number! {
-    /// The Raft log index of an applied entry: one order for the whole cluster.
+integer_newtype! {
+    /// The Raft log index of an applied metadata entry. Totally orders all changes to the cluster
+    /// state.
     Revision(u64), "{}"
 }
-number! {
-    /// Counts the requests of one incarnation of a node.
+integer_newtype! {
+    /// The sequence number of a request within one incarnation of a node; used to deduplicate
+    /// retries.
     Sequence(u64), "{}"
 }
-number! {
-    /// Milliseconds since 1970 by the leader's wall clock; never decides a lease.
+integer_newtype! {
+    /// Milliseconds since the Unix epoch on the leader's wall clock. Never used to time leases.
     Timestamp(u64), "{}"
 }
-number! {
-    /// Counts the messages of one shard of the message log.
+integer_newtype! {
+    /// The position of a message in one shard of the message log.
     Offset(u64), "{}"
 }
-number! {
-    /// Tells one session that the cluster keeps from every other, also of the same client.
+integer_newtype! {
+    /// Uniquely identifies a persistent session, even among successive sessions of one client.
     SessionId(u64), "{:x}"
 }
-number! {
-    /// Names a join token; the secret is another number, which no core keeps.
+integer_newtype! {
+    /// The public ID of a join token. The token's secret is separate and is not stored on any core.
     TokenId(u64), "{:016x}"
 }
-number! {
-    /// Made when a cluster is formed; two of them never mix.
+integer_newtype! {
+    /// Generated when a cluster is formed; keeps nodes of different clusters apart.
     ClusterId(u128), "{:032x}"
 }
-number! {
-    /// A 128-bit hash that two nodes compare.
+integer_newtype! {
+    /// A 128-bit hash used to check that two nodes hold the same state.
     Digest(u128), "{:032x}"
 }
 
-/// The revision of a claim: of two owners of a client, the later one counts.
+/// The revision at which a node claimed a client ID. Of two owners, the one with the higher epoch
+/// wins.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
 pub struct Epoch(Revision);
 
-/// One life of one node.
+/// One incarnation of one node, such as the sender of a request.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
@@ -116,42 +120,44 @@ impl fmt::Display for Origin {
 }
 
 impl NodeId {
-    /// Holds the routes of all that the message log is to keep.
+    /// Pseudo node ID that holds the routes of all filters whose messages go to the message log.
     pub const LOG: Self = Self(0);
-    const READER: u64 = 1 << 63;
+    /// Set in the pseudo node IDs returned by `reader`.
+    const READER_BIT: u64 = 1 << 63;
 
-    /// The identity of a new node.
-    pub const fn drawn(random: u64) -> Self {
-        match random & !Self::READER {
+    /// Derives a new node's ID from a random number, avoiding the reserved pseudo node IDs.
+    pub const fn from_random(random: u64) -> Self {
+        match random & !Self::READER_BIT {
             0 => Self(1),
             id => Self(id),
         }
     }
 
-    /// Holds the routes of what clients of this node read from the message log.
+    /// The pseudo node ID that holds the routes of the subscriptions that this node serves from the
+    /// message log.
     #[must_use]
     pub const fn reader(self) -> Self {
-        Self(self.0 | Self::READER)
+        Self(self.0 | Self::READER_BIT)
     }
 
     pub(crate) const fn is_reader(self) -> bool {
-        self.0 & Self::READER != 0
+        self.0 & Self::READER_BIT != 0
     }
 
-    /// Whether a node can have it.
-    pub const fn is_member(self) -> bool {
+    /// Whether this ID can belong to a real node, as opposed to `LOG` or a reader pseudo node.
+    pub const fn is_real_node(self) -> bool {
         self.0 != Self::LOG.0 && !self.is_reader()
     }
 
-    /// Whose reader it is.
-    pub(crate) const fn of_reader(self) -> Self {
-        Self(self.0 & !Self::READER)
+    /// The inverse of `reader`: the real node behind a reader pseudo node ID.
+    pub(crate) const fn reader_owner(self) -> Self {
+        Self(self.0 & !Self::READER_BIT)
     }
 }
 impl SessionId {
-    /// That of the session that was the `count`th to begin in that entry. An entry has no room
-    /// for a million.
-    pub(crate) const fn begun(revision: Revision, count: u64) -> Self {
+    /// The ID of the `count`th session created by the entry at `revision`. The entry size limit
+    /// keeps `count` below 2^20.
+    pub(crate) const fn from_revision(revision: Revision, count: u64) -> Self {
         Self(revision.0 << 20 | count)
     }
 }
@@ -171,8 +177,8 @@ impl Sequence {
     }
 }
 impl Offset {
-    /// No message has it.
-    pub const LAST: Self = Self(u64::MAX);
+    /// A sentinel greater than the offset of any message.
+    pub const MAX: Self = Self(u64::MAX);
 
     pub const fn next(self) -> Self {
         Self(self.0 + 1)

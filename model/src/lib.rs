@@ -1,9 +1,18 @@
-//! What the cluster agrees on, as pure data and pure functions.
+//! The replicated state of a Quorate cluster, as plain data types and deterministic functions.
 //!
-//! Every core folds the same Raft entries ([`state::command::Batch`]) into the same
-//! [`state::ClusterState`]; replicants fold the [`state::change::Change`]s that come
-//! out of it into their [`state::view::ClusterView`]. Nothing here reads a clock,
-//! draws a random number, or does I/O.
+//! Every core (a Raft member) applies the same entries ([`state::command::Batch`]) to the same
+//! [`state::ClusterState`]. Replicants (nodes that serve MQTT clients) apply the resulting
+//! [`state::change::Change`]s to their [`state::view::ClusterView`]. Nothing in this crate reads a
+//! clock, generates random numbers or performs I/O.
+//!
+//! - `state`: the state machine of the metadata Raft group, its commands and its snapshots.
+//! - `message_log`: the state machine of a shard of the message log for persistent sessions.
+//! - `cluster`: members, join tokens, CAs, bans and the membership rules.
+//! - `session`, `retained`: client ownership, persistent sessions, wills and retained messages.
+//! - `topic`, `routing`: topic names and filters, filter matching and the route table.
+//! - `protocol`: messages between nodes and the checksummed frame format.
+//! - `ids`, `limits`, `timing`, `text`, `stable_hash`: basic types and constants.
+//! - `mutant`: deliberate bugs that validate the test checkers (debug builds only).
 
 pub mod protocol;
 mod rfc3339;

@@ -1,86 +1,93 @@
-//! Planted bugs, to show that the simulator and the harness find such bugs.
+//! Mutants: deliberate bugs that the simulator and the Jepsen harness must detect, which shows that
+//! their checkers work. They can be enabled only in debug builds.
 
-/// One bug; a node runs with at most one, chosen when it starts.
+/// A deliberate bug. A node runs with at most one, chosen at startup.
+///
+/// The variant names are also the values accepted on the command line and in
+/// `PLANT_QUORATE_MUTANT`, so renaming one changes that interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// The store acknowledges a write before it is synced.
     AckBeforeSync,
     /// The store acknowledges a vote without writing it.
     ForgetVote,
-    /// A linearizable read answers from local state.
+    /// A linearizable read is served from local state.
     StaleRead,
-    /// `apply` consults something that differs between nodes.
+    /// Applying a Raft entry depends on something that differs between nodes.
     NondeterministicApply,
     /// A retried request is applied again.
     NoDeduplication,
-    /// A claim succeeds whatever epoch was expected.
+    /// A claim of a client ID succeeds regardless of the expected epoch.
     ClaimWithoutCompare,
-    /// A snapshot says that it holds one entry more than it does.
+    /// A snapshot claims to cover one more entry than it does.
     SnapshotOffByOne,
-    /// A publisher is answered before other nodes have its message.
-    AckBeforeAccept,
-    /// Replicants miss a change now and then.
+    /// A publish is acknowledged before peer nodes have received the message.
+    AckBeforePeerAck,
+    /// Replicants occasionally miss a change in the feed.
     FeedOffByOne,
-    /// A node serves on when its lease is over.
+    /// A node keeps serving clients after its lease has expired.
     NoFencing,
-    /// After a lost connection it is forgotten what had come over it.
+    /// A node forgets which peer batches it has received, so resent batches are delivered twice.
     ForgetBatches,
-    /// A SUBACK waits for the log and not for the other nodes.
+    /// SUBACK is sent once the route is committed, before the other nodes have applied it.
     SubackAtCommit,
-    /// Which retained message is the last is not for the revision to say. No clock is at
-    /// hand where that is decided, so the payloads are compared.
+    /// Retained messages are not ordered by revision. Stands in for ordering by wall clock: the
+    /// state machine has no clock, so it compares payloads.
     RetainedByClock,
-    /// Each node chooses a member of a group for itself.
+    /// Each node independently picks a member of a shared subscription group.
     SharedPerNode,
+    /// A will is published twice.
     WillTwice,
+    /// A will is never published.
     WillNever,
-    /// The leader waits for ever for nodes that are silent.
-    NobodyGivenUp,
-    /// Messages from another node come late now and then, and others overtake them.
-    Overtaking,
-    /// A message is lost between two nodes now and then.
-    Losing,
-    /// The last byte of a message is lost between two nodes.
-    Garbling,
-    /// What nobody wants any more is still said to be wanted.
-    KeepingRoutes,
-    /// A node stumbles over a message now and then, and ends.
-    FallingOver,
-    /// A node that was fenced stays so.
-    StayingFenced,
-    /// Whoever says that it is there is sent away.
-    SendingAway,
-    /// Who comes back has no session.
-    Forgetting,
-    /// Who is to leave is told that it does, and stays.
-    Clinging,
-    /// A publisher is answered before its message is in the message log.
+    /// The leader never expires the lease of an unresponsive node.
+    NoLeaseExpiry,
+    /// Messages from a peer are occasionally delayed, and so delivered out of order.
+    ReorderMessages,
+    /// A message forwarded between two nodes is occasionally lost.
+    DropMessages,
+    /// A message forwarded between two nodes loses its last byte.
+    TruncatePayload,
+    /// A route is not removed when its last subscriber unsubscribes.
+    LeakRoutes,
+    /// A node occasionally panics while routing a message.
+    RandomPanic,
+    /// A fenced node never recovers.
+    StayFenced,
+    /// A client that sends PINGREQ is disconnected.
+    DisconnectOnPing,
+    /// A reconnecting client's session is discarded.
+    DiscardSession,
+    /// A request to leave the cluster is acknowledged, but the node is never removed.
+    IgnoreLeave,
+    /// A publish is acknowledged before the message is in the message log.
     AckBeforeLogged,
-    /// A session counts as done with a message before its client is sent it.
-    DoneTooEarly,
-    /// Nobody is told that a client has a message of QoS 2.
-    ReceiptUntold,
-    /// Who served a session before still speaks for it.
-    FormerOwnersSpeak,
-    /// The log lets go of messages that sessions have not got.
-    FreedEarly,
-    /// The log lets go of nothing.
-    KeptForever,
-    /// Now and then, a session begins anew with a shard of the log.
-    CursorsGoBack,
-    /// A session lasts ten times as long as its client wants.
-    SessionsOutlast,
-    /// Each topic has its shard, whoever publishes.
+    /// A session's cursor is checkpointed past messages not yet sent to the client.
+    EarlyCheckpoint,
+    /// Checkpoints omit the QoS 2 messages that the client has confirmed receiving.
+    OmitQos2Receipts,
+    /// A session's previous owner can still modify it.
+    StaleOwnerWrites,
+    /// The message log trims messages that sessions have not yet consumed.
+    TrimEarly,
+    /// The message log is never trimmed.
+    NeverTrim,
+    /// A session's cursors occasionally move backwards.
+    CursorRegression,
+    /// A session lasts ten times its requested expiry interval.
+    LateSessionExpiry,
+    /// The message log shard is chosen by topic instead of by publisher.
     ShardByTopic,
-    /// What a member of a group has is done, whatever becomes of the member.
-    LentForGood,
-    /// A core helps everybody to form a cluster who asks.
+    /// A message dispatched to a shared subscription member is never redelivered, even if the
+    /// member does not acknowledge it.
+    NoRedispatch,
+    /// During bootstrap, a core gives its promise to every founder that asks.
     PromisesToAll,
-    /// What a core has promised is gone when it crashes.
+    /// A core loses its bootstrap promise when it crashes.
     PromiseNotSynced,
-    /// Cores form a cluster as soon as enough are there.
-    NoSteadyTime,
-    /// Replicants count as cores where a cluster is formed.
+    /// Cores form a cluster without waiting for the set of discovered cores to settle.
+    NoSettleDelay,
+    /// Replicants are counted as cores during bootstrap.
     ReplicantsCounted,
 }
 
@@ -93,7 +100,7 @@ impl Mutant {
         Self::NoDeduplication,
         Self::ClaimWithoutCompare,
         Self::SnapshotOffByOne,
-        Self::AckBeforeAccept,
+        Self::AckBeforePeerAck,
         Self::FeedOffByOne,
         Self::NoFencing,
         Self::ForgetBatches,
@@ -102,60 +109,63 @@ impl Mutant {
         Self::SharedPerNode,
         Self::WillTwice,
         Self::WillNever,
-        Self::NobodyGivenUp,
-        Self::Overtaking,
-        Self::Losing,
-        Self::Garbling,
-        Self::KeepingRoutes,
-        Self::FallingOver,
-        Self::StayingFenced,
-        Self::SendingAway,
-        Self::Forgetting,
-        Self::Clinging,
+        Self::NoLeaseExpiry,
+        Self::ReorderMessages,
+        Self::DropMessages,
+        Self::TruncatePayload,
+        Self::LeakRoutes,
+        Self::RandomPanic,
+        Self::StayFenced,
+        Self::DisconnectOnPing,
+        Self::DiscardSession,
+        Self::IgnoreLeave,
         Self::AckBeforeLogged,
-        Self::DoneTooEarly,
-        Self::ReceiptUntold,
-        Self::FormerOwnersSpeak,
-        Self::FreedEarly,
-        Self::KeptForever,
-        Self::CursorsGoBack,
-        Self::SessionsOutlast,
+        Self::EarlyCheckpoint,
+        Self::OmitQos2Receipts,
+        Self::StaleOwnerWrites,
+        Self::TrimEarly,
+        Self::NeverTrim,
+        Self::CursorRegression,
+        Self::LateSessionExpiry,
         Self::ShardByTopic,
-        Self::LentForGood,
+        Self::NoRedispatch,
         Self::PromisesToAll,
         Self::PromiseNotSynced,
-        Self::NoSteadyTime,
+        Self::NoSettleDelay,
         Self::ReplicantsCounted,
     ];
 }
 
-/// The bug that a node runs with, if any.
+/// The mutant that a node runs with, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ActiveMutant(Option<Mutant>);
 
 impl ActiveMutant {
-    pub const NOTHING: Self = Self(None);
-    /// In a release build nothing can be planted: the compiler leaves out what asks for it.
-    pub const IS_POSSIBLE: bool = cfg!(debug_assertions);
+    pub const NONE: Self = Self(None);
+    /// False in release builds, so that the compiler removes all mutant code paths.
+    pub const SUPPORTED: bool = cfg!(debug_assertions);
 
     pub const fn new(mutant: Mutant) -> Self {
         Self(Some(mutant))
     }
 
-    pub fn named(name: &str) -> Result<Self, String> {
-        if !Self::IS_POSSIBLE {
-            return Err("a release build has no bugs to plant: build without --release".to_owned());
+    /// Looks up a mutant by its variant name. Always fails in release builds.
+    pub fn from_name(name: &str) -> Result<Self, String> {
+        if !Self::SUPPORTED {
+            return Err(
+                "mutants are not available in release builds; build without --release".to_owned(),
+            );
         }
         let all = Mutant::ALL;
-        let found = all.into_iter().find(|it| format!("{it:?}") == name);
-        found.map_or_else(
-            || Err(format!("there is no planted bug {name}; there are {all:?}")),
+        let matching = all.into_iter().find(|mutant| format!("{mutant:?}") == name);
+        matching.map_or_else(
+            || Err(format!("unknown mutant {name}; expected one of {all:?}")),
             |mutant| Ok(Self::new(mutant)),
         )
     }
 
     #[inline]
     pub fn is(self, mutant: Mutant) -> bool {
-        Self::IS_POSSIBLE && self.0 == Some(mutant)
+        Self::SUPPORTED && self.0 == Some(mutant)
     }
 }

@@ -1,11 +1,11 @@
-//! Values for tests.
+//! Member and candidate fixtures shared by this crate's unit tests.
 
 use crate::cluster::candidate::Candidate;
 use crate::cluster::member::{Liveness, Member, Roles};
 use crate::cluster::node_name::NodeName;
 use crate::ids::{Incarnation, NodeId};
 
-/// A core that is up in its first life, with the slot before its id.
+/// A core that is up, with incarnation 1 and election slot `id - 1`.
 #[allow(clippy::unwrap_used)]
 pub(crate) fn member(id: u64, name: &str) -> Member {
     Member {
@@ -22,7 +22,7 @@ pub(crate) fn member(id: u64, name: &str) -> Member {
     }
 }
 
-/// The same core before it is a member.
+/// The join candidate that corresponds to `member(id, name)`.
 pub(crate) fn candidate(id: u64, name: &str) -> Candidate {
     let Member {
         id,

@@ -17,7 +17,7 @@ pub fn stable_hash(seed: u64, bytes: &[u8]) -> u64 {
 pub struct ClientHash(pub u64);
 
 impl ClientHash {
-    pub fn of(client: &ClientId) -> Self {
+    pub fn from_client(client: &ClientId) -> Self {
         Self(stable_hash(0, client.as_str().as_bytes()))
     }
 }
@@ -36,6 +36,6 @@ mod tests {
         );
         assert_eq!(stable_hash(2, &[7; 1000]), 0x68eb_9a9c_1797_d2d1);
         let client = ClientId::new("client-1").unwrap();
-        assert_eq!(ClientHash::of(&client).0, 0x0b97_0b85_a12b_176e);
+        assert_eq!(ClientHash::from_client(&client).0, 0x0b97_0b85_a12b_176e);
     }
 }

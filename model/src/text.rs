@@ -1,4 +1,5 @@
-//! The rules every MQTT string obeys, and how shared strings are archived.
+//! Validation rules common to all MQTT strings, and an rkyv wrapper that archives an `Arc<str>`
+//! deterministically.
 
 use std::sync::Arc;
 
@@ -8,20 +9,20 @@ use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
 use rkyv::{Place, SerializeUnsized};
 use thiserror::Error;
 
-/// The longest string that MQTT can carry: its length is a 16-bit number.
+/// Maximum length of an MQTT string, which has a 16-bit length prefix.
 pub const MAX_TEXT_BYTES: usize = 65_535;
 
 /// Why a string cannot appear in an MQTT packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TextError {
-    #[error("the string has {bytes} bytes, MQTT allows at most {MAX_TEXT_BYTES}")]
+    #[error("the string is {bytes} bytes long; MQTT allows at most {MAX_TEXT_BYTES}")]
     TooLong { bytes: usize },
-    #[error("the string has the character U+0000 at byte {at}, which MQTT forbids")]
+    #[error("the string contains U+0000 at byte {at}, which MQTT forbids")]
     Nul { at: usize },
 }
 
-/// Checks what `str` itself does not guarantee. Surrogates need no check: they
-/// cannot occur in a `str`.
+/// Checks the MQTT string rules that `str` does not already guarantee: the length limit and no
+/// U+0000. Surrogates cannot occur in a `str`.
 pub fn check(text: &str) -> Result<(), TextError> {
     if text.len() > MAX_TEXT_BYTES {
         return Err(TextError::TooLong { bytes: text.len() });
@@ -34,12 +35,12 @@ pub fn check(text: &str) -> Result<(), TextError> {
 
 /// Archives an `Arc<str>` as a plain string: `#[rkyv(with = Text)]`.
 ///
-/// rkyv's own way for `Arc` archives a pointer into a pool of shared values.
-/// That makes the bytes depend on which strings happened to share an
-/// allocation, and equal values must have equal bytes here.
+/// By default rkyv archives an `Arc` as a pointer into a pool of shared values, so the bytes would
+/// depend on which strings happen to share an allocation. Here equal values must encode to equal
+/// bytes.
 ///
-/// It says nothing about [`check`]: a type that wraps a string verifies its own
-/// rules when it is read back.
+/// This wrapper does not call [`check`]: each string newtype validates its own rules when it is
+/// decoded.
 #[derive(Debug, Clone, Copy)]
 pub struct Text;
 
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rules() {
+    fn rejects_nul_and_overlong_strings() {
         assert_eq!(check(""), Ok(()));
         assert_eq!(check("a/b ✓ \u{feff}\u{1}"), Ok(()));
         assert_eq!(check("ü\0"), Err(TextError::Nul { at: 2 }));
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn archives_and_returns() {
+    fn archive_round_trips() {
         for text in ["", "short", "longer than what is stored inline ✓"] {
             let pair = Pair {
                 left: Arc::from(text),
@@ -113,19 +114,19 @@ mod tests {
     }
 
     #[test]
-    fn sharing_does_not_show_in_the_bytes() {
+    fn encoding_is_independent_of_arc_sharing() {
         let shared: Arc<str> = Arc::from("a string that does not fit inline");
-        let one = Pair {
+        let aliased = Pair {
             left: Arc::clone(&shared),
             right: Arc::clone(&shared),
         };
-        let two = Pair {
+        let separate = Pair {
             left: Arc::from(&*shared),
             right: Arc::from(&*shared),
         };
         assert_eq!(
-            rkyv::to_bytes::<Error>(&one).unwrap().as_slice(),
-            rkyv::to_bytes::<Error>(&two).unwrap().as_slice()
+            rkyv::to_bytes::<Error>(&aliased).unwrap().as_slice(),
+            rkyv::to_bytes::<Error>(&separate).unwrap().as_slice()
         );
     }
 }

@@ -1,7 +1,8 @@
 //! Protocol timeouts, injected into cores and replicants through their settings.
 //!
-//! Timeouts that decide replicated state, such as [`crate::protocol::control::JUDGED_WITHIN`], are constants
-//! instead: `apply` must not depend on local configuration.
+//! Timeouts that decide replicated state, such as
+//! [`crate::protocol::control::MAX_EXPIRY_DECISION_AGE`], are constants instead: `apply` must not
+//! depend on local configuration.
 
 use std::time::Duration;
 
@@ -148,19 +149,19 @@ mod tests {
             assert_eq!(timing.validate(), Err(error));
         };
         rejects(
-            |it| it.lease = it.lease_expiry,
+            |timing| timing.lease = timing.lease_expiry,
             TimingError::LeaseOutlivesExpiry,
         );
         rejects(
-            |it| it.lease_renewal = it.lease / 2,
+            |timing| timing.lease_renewal = timing.lease / 2,
             TimingError::RenewalTooRare,
         );
         rejects(
-            |it| it.failover_timeout = it.lease_expiry,
+            |timing| timing.failover_timeout = timing.lease_expiry,
             TimingError::FailoverTooShort,
         );
         rejects(
-            |it| it.file_reload = Duration::ZERO,
+            |timing| timing.file_reload = Duration::ZERO,
             TimingError::ZeroInterval,
         );
     }

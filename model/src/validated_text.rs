@@ -1,8 +1,8 @@
-//! What all checked strings share once their rule is written: how they are
-//! read, shown, and verified when they come back from a disk or a peer.
+//! A macro that implements what all validated string newtypes share: accessors, formatting, and
+//! revalidation when a value is decoded from disk or from a peer.
 
-/// Implements the common traits of a newtype around `Arc<str>` whose rule is
-/// the function `$check: fn(&str) -> Result<(), impl Error>`.
+/// Implements the common traits for a newtype around `Arc<str>` that is validated by `$check:
+/// fn(&str) -> Result<(), impl Error>`.
 macro_rules! validated_text {
     ($name:ident, $archived:ident, $check:path) => {
         impl $name {
@@ -17,9 +17,9 @@ macro_rules! validated_text {
             }
         }
 
-        // SAFETY: `verify` is called after the string inside was checked to be
-        // valid UTF-8 within bounds. It only reads that string, and the rule it
-        // adds is no condition for memory safety: refusing more is always sound.
+        // SAFETY: `verify` is called after the inner string has been checked to be in-bounds, valid
+        // UTF-8. It only reads that string, and memory safety does not depend on the extra check:
+        // rejecting more values is always sound.
         unsafe impl<C> rkyv::bytecheck::Verify<C> for $archived
         where
             C: rkyv::rancor::Fallible + ?Sized,

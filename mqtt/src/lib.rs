@@ -1,14 +1,22 @@
-//! One client's side of MQTT 3.1, 3.1.1 and 5.0, as pure data and pure functions.
+//! Sans-I/O implementation of MQTT 3.1, 3.1.1 and 5.0: packet codec and per-client session state
+//! machine.
 //!
-//! Nothing here knows of sockets, reads a clock or draws a random number: bytes, time
-//! and decisions come in as arguments. The versions differ in [`codec`] alone.
+//! This crate never touches a socket, reads a clock or generates random numbers. The caller passes
+//! in bytes, the current time and the broker's decisions.
+//!
+//! - [`packet`]: packet types, shared by all protocol versions.
+//! - [`codec`]: encoding and decoding, including the wire differences between versions.
+//! - [`session`]: the broker-side state machine for one client.
+//! - [`message`]: application messages, in owned and borrowed form.
+//! - [`limits`]: broker-wide limits on clients.
+//! - [`packet_id`], [`reason`], [`time`], [`version`]: small value types.
 
 pub mod codec;
 pub mod limits;
 pub mod message;
-pub mod moment;
 pub mod packet;
 pub mod packet_id;
 pub mod reason;
 pub mod session;
+pub mod time;
 pub mod version;

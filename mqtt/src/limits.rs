@@ -1,47 +1,52 @@
-//! What the broker allows its clients, the same for all of them.
+//! Broker-wide limits and optional MQTT features, applied to every client.
 
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
 
+/// The configured limits. Sizes and counts apply to each client separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Of a packet that a client sends.
+    /// Maximum size of a packet received from a client.
     pub max_packet_bytes: u32,
-    /// Messages of QoS 1 and 2 that are under way to one client.
+    /// Maximum number of unacknowledged QoS 1 and 2 messages sent to a client.
     pub max_inflight: NonZeroU16,
-    /// The same the other way, for a client of MQTT 5.
+    /// Maximum number of unacknowledged QoS 1 and 2 messages received from an MQTT 5 client.
     pub receive_maximum: NonZeroU16,
-    /// What waits for one client.
+    /// Maximum total size of the messages queued for a client.
     pub max_queue_bytes: usize,
     pub max_queue_messages: usize,
+    /// Upper limit on the session expiry interval.
     pub session_expiry_max_s: u32,
-    /// Of a version 3 client that wants its session kept.
+    /// Session expiry interval for MQTT 3 clients that connect with Clean Session 0.
     pub session_expiry_v3_s: u32,
-    /// How much longer than its keep alive a client may be silent, in percent of it.
+    /// Idle timeout as a percentage of the client's keep-alive interval. The standard specifies
+    /// 150.
     pub keep_alive_percent: u32,
-    /// Instead of what a client of MQTT 5 asks for; an older one could not be told.
+    /// Overrides the keep-alive interval of MQTT 5 clients. MQTT 3 has no way to announce an
+    /// override.
     pub server_keep_alive_s: Option<u16>,
-    /// Topic aliases that a client may set.
+    /// Highest topic alias that a client may set.
     pub topic_alias_maximum: u16,
-    /// Topic aliases that are set for a client that takes any.
+    /// Maximum number of topic aliases that the broker sets towards a client that accepts them.
     pub topic_aliases_to_client: u16,
     pub max_client_id_bytes: usize,
     pub max_topic_levels: usize,
     pub max_subscriptions: usize,
-    /// Of the filters of one client.
+    /// Maximum total size of a client's topic filters.
     pub max_subscription_bytes: usize,
-    /// Of what clients publish, and of what they are sent.
+    /// Highest QoS, for both inbound and outbound messages.
     pub max_qos: QoS,
     pub retain_available: bool,
     pub wildcard_subscriptions: bool,
     pub shared_subscriptions: bool,
-    /// What response topics begin with; the client's id follows it.
+    /// Prefix of the Response Information sent in CONNACK. The client ID is appended to it.
     pub response_prefix: Option<Box<str>>,
 }
 
 impl Limits {
-    /// Counts only where there could be more levels than there may be.
+    /// Whether `topic` has more than `max_topic_levels` levels. Topics that are too short to exceed
+    /// the limit are not scanned.
     pub fn has_too_many_levels(&self, topic: &str) -> bool {
         let limit = self.max_topic_levels;
         topic.len() >= limit && topic.bytes().filter(|byte| *byte == b'/').count() >= limit

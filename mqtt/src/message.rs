@@ -1,4 +1,5 @@
-//! An application message on its way through the broker.
+//! Application messages inside the broker: the owned [`Message`], and the borrowed [`MessageRef`],
+//! which is copied only if a receiver has to store it.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -7,125 +8,132 @@ use bytes::Bytes;
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 
-use crate::moment::MonotonicTime;
+use crate::time::MonotonicTime;
 
-/// Tells one session from every other one on this node, now and later.
+/// Identifies a session on this node. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionNumber(pub u64);
 
-/// What goes with a message wherever it goes.
+/// A message's attributes other than its topic, properties and payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageMeta {
     pub qos: QoS,
-    /// As its publisher set it.
+    /// The RETAIN flag as set by the publisher.
     pub retain: bool,
+    /// `MonotonicTime::NEVER` if the message has no expiry interval.
     pub expires: MonotonicTime,
-    /// None for what the broker itself sends on somebody's behalf.
+    /// Hash of the publisher's client ID. `None` if the broker sends the message on a client's
+    /// behalf.
     pub publisher: Option<ClientHash>,
 }
 
-/// A message that somebody has to keep. Its texts and bytes lie in one buffer.
+/// An owned message, stored in a single buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Message {
-    traits: MessageMeta,
-    /// Topic, properties, payload.
+    meta: MessageMeta,
+    /// Topic, encoded properties and payload, concatenated.
     bytes: Bytes,
-    topic_bytes: u16,
-    property_bytes: u32,
+    topic_len: u16,
+    properties_len: u32,
 }
 
-/// A message that lies where it came in, for as long as nobody keeps it.
+/// A message that borrows from the buffer in which it was received.
 ///
-/// Most messages go straight into the buffers of their receivers and are never
-/// allocated. The first who keeps it makes the copy that all share.
+/// Most messages are written straight to their receivers' buffers and never allocated. The first
+/// call to `to_shared` makes an owned copy, which later calls reuse.
 #[derive(Debug)]
 pub struct MessageRef<'a> {
-    pub traits: MessageMeta,
+    pub meta: MessageMeta,
     pub topic: &'a str,
-    /// As [`write_properties`](crate::codec::write_properties) wrote them.
+    /// MQTT 5 properties, as encoded by [`write_properties`](crate::codec::write_properties).
     pub properties: &'a [u8],
     pub payload: &'a [u8],
-    kept: OnceCell<Arc<Message>>,
+    /// The owned copy, created on demand.
+    shared: OnceCell<Arc<Message>>,
 }
 
 impl Message {
-    /// What it takes beside its bytes, about.
-    const FIXED_BYTES: usize = 96;
+    /// Approximate memory used by a message in addition to its buffer.
+    const OVERHEAD_BYTES: usize = 96;
 
+    /// Copies the topic, properties and payload into a new message.
+    ///
     /// # Panics
-    /// If the topic is longer than an MQTT string.
-    pub fn new(traits: MessageMeta, topic: &str, properties: &[u8], payload: &[u8]) -> Self {
+    /// If the topic exceeds the MQTT string limit of 65,535 bytes.
+    pub fn new(meta: MessageMeta, topic: &str, properties: &[u8], payload: &[u8]) -> Self {
         let mut bytes = Vec::with_capacity(topic.len() + properties.len() + payload.len());
         bytes.extend_from_slice(topic.as_bytes());
         bytes.extend_from_slice(properties);
         bytes.extend_from_slice(payload);
-        let topic_bytes = u16::try_from(topic.len());
+        let topic_len = u16::try_from(topic.len());
         Self {
-            traits,
+            meta,
             bytes: bytes.into(),
-            topic_bytes: topic_bytes.unwrap_or_else(|_| panic!("a topic of {} bytes", topic.len())),
-            property_bytes: properties.len() as u32,
+            topic_len: topic_len
+                .unwrap_or_else(|_| panic!("topic too long: {} bytes", topic.len())),
+            properties_len: properties.len() as u32,
         }
     }
 
-    pub const fn traits(&self) -> &MessageMeta {
-        &self.traits
+    pub const fn meta(&self) -> &MessageMeta {
+        &self.meta
     }
 
     pub fn topic(&self) -> &str {
-        let topic = &self.bytes[..usize::from(self.topic_bytes)];
-        str::from_utf8(topic).unwrap_or_else(|_| panic!("a topic that is no text: {topic:?}"))
+        let topic = &self.bytes[..usize::from(self.topic_len)];
+        str::from_utf8(topic).unwrap_or_else(|_| panic!("topic is not valid UTF-8: {topic:?}"))
     }
 
     pub fn properties(&self) -> &[u8] {
-        let start = usize::from(self.topic_bytes);
-        &self.bytes[start..start + self.property_bytes as usize]
+        let start = usize::from(self.topic_len);
+        &self.bytes[start..start + self.properties_len as usize]
     }
 
     pub fn payload(&self) -> &[u8] {
-        &self.bytes[usize::from(self.topic_bytes) + self.property_bytes as usize..]
+        &self.bytes[usize::from(self.topic_len) + self.properties_len as usize..]
     }
 
-    /// What it counts in a bounded queue.
-    pub fn weight(&self) -> usize {
-        Self::FIXED_BYTES + self.bytes.len()
+    /// Approximate memory use, counted against queue limits.
+    pub fn memory_size(&self) -> usize {
+        Self::OVERHEAD_BYTES + self.bytes.len()
     }
 }
 
 impl<'a> MessageRef<'a> {
     pub const fn new(
-        traits: MessageMeta,
+        meta: MessageMeta,
         topic: &'a str,
         properties: &'a [u8],
         payload: &'a [u8],
     ) -> Self {
         Self {
-            traits,
+            meta,
             topic,
             properties,
             payload,
-            kept: OnceCell::new(),
+            shared: OnceCell::new(),
         }
     }
 
-    /// A kept message that is on its way again.
-    pub fn of(message: &'a Arc<Message>) -> Self {
+    /// Borrows an owned message. `to_shared` then returns that message without copying it.
+    pub fn from_shared(message: &'a Arc<Message>) -> Self {
         Self {
-            traits: message.traits,
+            meta: message.meta,
             topic: message.topic(),
             properties: message.properties(),
             payload: message.payload(),
-            kept: OnceCell::from(Arc::clone(message)),
+            shared: OnceCell::from(Arc::clone(message)),
         }
     }
 
-    /// The copy that all who keep it share.
-    pub fn keep(&self) -> Arc<Message> {
-        let make = || Message::new(self.traits, self.topic, self.properties, self.payload);
-        Arc::clone(self.kept.get_or_init(|| Arc::new(make())))
+    /// Returns the shared owned copy, creating it on the first call.
+    pub fn to_shared(&self) -> Arc<Message> {
+        let copy = || Message::new(self.meta, self.topic, self.properties, self.payload);
+        Arc::clone(self.shared.get_or_init(|| Arc::new(copy())))
     }
 
-    pub fn weight(&self) -> usize {
-        Message::FIXED_BYTES + self.topic.len() + self.properties.len() + self.payload.len()
+    /// Approximate memory that the owned copy would use.
+    pub fn memory_size(&self) -> usize {
+        Message::OVERHEAD_BYTES + self.topic.len() + self.properties.len() + self.payload.len()
     }
 }

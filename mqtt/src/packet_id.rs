@@ -1,22 +1,27 @@
-//! The number that ties an acknowledgement to what it acknowledges.
+//! MQTT packet identifiers, and how the broker assigns them to outbound messages.
+//!
+//! The lower half of the ID space is allocated sequentially and wraps around. The upper half is for
+//! messages read from the cluster's replicated message log. Their IDs are derived from shard and
+//! offset, so that every node retransmits a message under the same ID.
 
 use std::num::NonZeroU16;
 
 use quorate_model::ids::Offset;
 
-/// Those up to it go round. Those above are for messages of the message log.
-const LAST: u16 = i16::MAX as u16;
-const LOGGED: u16 = u16::MAX - LAST;
+/// Highest sequentially allocated ID. Higher IDs are reserved for messages from the message log.
+const MAX_SEQUENTIAL_ID: u16 = i16::MAX as u16;
+const LOG_ID_COUNT: u16 = u16::MAX - MAX_SEQUENTIAL_ID;
 
+/// A non-zero MQTT packet identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PacketId(NonZeroU16);
 
 impl PacketId {
     pub const FIRST: Self = Self(NonZeroU16::MIN);
-    /// How many go round. No more messages than that may be under way to a client.
-    pub const ROUND: u16 = LAST;
+    /// Number of sequential IDs, which bounds the number of messages in flight to one client.
+    pub const SEQUENTIAL_COUNT: u16 = MAX_SEQUENTIAL_ID;
 
-    /// None for 0, which no packet may have.
+    /// Returns `None` for 0, which is not a valid packet identifier.
     pub fn new(id: u16) -> Option<Self> {
         NonZeroU16::new(id).map(Self)
     }
@@ -25,36 +30,38 @@ impl PacketId {
         self.0.get()
     }
 
-    /// That of a message of the message log, wherever and however often it is sent. It is that of
-    /// others of the same shard, too, far from it.
-    pub fn of_logged(shard: u8, shards: u8, number: Offset) -> Self {
-        let shards = u16::from(shards).max(1);
-        let window = LOGGED / shards;
-        let first = LAST + 1 + window * (u16::from(shard) % shards);
-        let within = number.get() % u64::from(window);
-        Self::new(first + within as u16).unwrap_or(Self::FIRST)
+    /// Derives the ID of the message at `offset` in `shard` of the message log.
+    ///
+    /// Each shard cycles through its own range of IDs, so two messages share an ID only if they are
+    /// in the same shard and their offsets differ by a multiple of the size of that range.
+    pub fn for_log_message(shard: u8, shard_count: u8, offset: Offset) -> Self {
+        let shard_count = u16::from(shard_count).max(1);
+        let ids_per_shard = LOG_ID_COUNT / shard_count;
+        let base = MAX_SEQUENTIAL_ID + 1 + ids_per_shard * (u16::from(shard) % shard_count);
+        let index = offset.get() % u64::from(ids_per_shard);
+        Self::new(base + index as u16).unwrap_or(Self::FIRST)
     }
 
-    /// Whether it is one of those that go round.
-    pub const fn goes_round(self) -> bool {
-        self.get() <= LAST
+    /// Whether the ID is in the sequentially allocated range.
+    pub const fn is_sequential(self) -> bool {
+        self.get() <= MAX_SEQUENTIAL_ID
     }
 
-    /// The one after it; after the last comes the first.
+    /// Returns the next sequential ID, wrapping around to 1.
     #[must_use]
     pub fn next(self) -> Self {
         match self.get() {
-            LAST.. => Self::FIRST,
+            MAX_SEQUENTIAL_ID.. => Self::FIRST,
             id => Self::new(id + 1).unwrap_or(Self::FIRST),
         }
     }
 
-    /// How often [`next`](Self::next) leads from here to there.
+    /// Number of calls to [`next`](Self::next) that lead from `self` to `other`.
     pub fn distance(self, other: Self) -> u16 {
         match other.get().checked_sub(self.get()) {
             Some(distance) => distance,
-            // There is no id 0 in between.
-            None => LAST - (self.get() - other.get()),
+            // Wrap around, skipping the invalid ID 0.
+            None => MAX_SEQUENTIAL_ID - (self.get() - other.get()),
         }
     }
 }
@@ -64,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_distance_is_the_number_of_steps() {
+    fn distance_counts_calls_to_next() {
         let id = |id| PacketId::new(id).unwrap_or(PacketId::FIRST);
         for (from, to, steps) in [
             (1, 1, 0),
@@ -75,22 +82,24 @@ mod tests {
             (2, 1, 32_766),
         ] {
             assert_eq!(id(from).distance(id(to)), steps, "from {from} to {to}");
-            let mut at = id(from);
-            (0..steps).for_each(|_| at = at.next());
-            assert_eq!(at, id(to));
+            let mut current = id(from);
+            (0..steps).for_each(|_| current = current.next());
+            assert_eq!(current, id(to));
         }
     }
 
     #[test]
-    fn neighbours_in_the_log_have_ids_of_their_own() {
-        for shards in [1, 4, 255] {
+    fn consecutive_log_offsets_get_distinct_ids() {
+        for shard_count in [1, 4, 255] {
             let mut ids = std::collections::BTreeSet::new();
-            for shard in 0..shards {
-                let ids_of = (1_000..1_128).map(Offset::new);
-                ids.extend(ids_of.map(|it| PacketId::of_logged(shard, shards, it)));
+            for shard in 0..shard_count {
+                let offsets = (1_000..1_128).map(Offset::new);
+                ids.extend(
+                    offsets.map(|offset| PacketId::for_log_message(shard, shard_count, offset)),
+                );
             }
-            assert_eq!(ids.len(), 128 * usize::from(shards));
-            assert!(!ids.iter().any(|id| id.goes_round()));
+            assert_eq!(ids.len(), 128 * usize::from(shard_count));
+            assert!(!ids.iter().any(|id| id.is_sequential()));
         }
     }
 }

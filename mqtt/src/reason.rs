@@ -1,6 +1,7 @@
-//! How an operation ended, in the words of MQTT 5; one table for all packets.
+//! MQTT 5 reason codes (section 2.4), and their mapping to MQTT 3 CONNACK return codes.
 
-/// `Success` is also `Normal disconnection` and `Granted QoS 0`, by packet.
+/// A reason code of any packet type. `Success` also stands for "Normal disconnection" in DISCONNECT
+/// and "Granted QoS 0" in SUBACK.
 #[repr(u8)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReasonCode {
@@ -98,15 +99,15 @@ impl ReasonCode {
 
     const BY_BYTE: [Option<Self>; 256] = {
         let mut table = [None; 256];
-        let mut at = 0;
-        while at < Self::ALL.len() {
-            table[Self::ALL[at] as usize] = Some(Self::ALL[at]);
-            at += 1;
+        let mut index = 0;
+        while index < Self::ALL.len() {
+            table[Self::ALL[index] as usize] = Some(Self::ALL[index]);
+            index += 1;
         }
         table
     };
 
-    /// None for a number that the standard does not define.
+    /// Returns `None` for a value that the standard does not define.
     pub const fn from_byte(byte: u8) -> Option<Self> {
         Self::BY_BYTE[byte as usize]
     }
@@ -115,13 +116,13 @@ impl ReasonCode {
         self as u8
     }
 
-    /// From 0x80 on a code says that something failed.
+    /// Whether the code indicates a failure (0x80 or above).
     pub const fn is_error(self) -> bool {
         self as u8 >= 0x80
     }
 
-    /// Whether a 3.1 or 3.1.1 CONNACK can say that. What it cannot say is not said: the
-    /// connection is closed without one.
+    /// Whether an MQTT 3 CONNACK can express this reason. If not, the broker closes the connection
+    /// without sending a CONNACK.
     pub const fn has_v3_return_code(self) -> bool {
         match self.to_v3_return_code() {
             3 => matches!(
@@ -137,7 +138,7 @@ impl ReasonCode {
         }
     }
 
-    /// The return code of a 3.1 or 3.1.1 CONNACK that comes closest.
+    /// Returns the closest MQTT 3 CONNACK return code.
     pub const fn to_v3_return_code(self) -> u8 {
         match self {
             Self::Success => 0,
@@ -149,7 +150,7 @@ impl ReasonCode {
         }
     }
 
-    /// What a 3.1 or 3.1.1 CONNACK means; None for a code that has no meaning.
+    /// Converts an MQTT 3 CONNACK return code. Returns `None` for an undefined code.
     pub const fn from_v3_return_code(code: u8) -> Option<Self> {
         match code {
             0 => Some(Self::Success),

@@ -1,4 +1,4 @@
-//! Which edition of the protocol a connection speaks.
+//! MQTT protocol versions, and the protocol name and level that select them in CONNECT.
 
 /// Set in the protocol level by MQTT 3 bridges (mosquitto's `try_private`).
 pub(crate) const BRIDGE_BIT: u8 = 0x80;
@@ -37,8 +37,9 @@ impl Version {
         }
     }
 
-    /// Properties, reason codes in every acknowledgement, DISCONNECT both ways.
-    pub const fn is_5(self) -> bool {
+    /// Whether this is MQTT 5, which adds properties, reason codes in all acknowledgements and
+    /// server-sent DISCONNECT.
+    pub const fn is_v5(self) -> bool {
         matches!(self, Self::V5)
     }
 }

@@ -1,4 +1,8 @@
-//! What the admin API can ask about clients, of any node.
+//! Implements the admin API for MQTT clients, persistent sessions, routes and bans, on both cores
+//! and replicants.
+//!
+//! Routes and bans are read from this node's replica of the cluster state (its view). Client owners
+//! and sessions are fetched from a core, and changes are proposed through Raft.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -25,87 +29,97 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_wiring::ClusterHandle;
 
-/// How long an operator waits for the cluster.
-const PATIENCE: Duration = Duration::from_secs(10);
-const WHO: &str = "see who is there: quorate client list; who is away: quorate session list";
+/// How long a request waits for its command to be committed.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+const UNKNOWN_CLIENT_HINT: &str =
+    "run `quorate client list`, or `quorate session list` for offline clients";
 
-pub(crate) struct Clients(ClusterHandle);
+/// The node's implementation of `ClientService`.
+pub(crate) struct ClientAdmin(ClusterHandle);
 
-impl Clients {
-    pub(crate) const fn new(member: ClusterHandle) -> Self {
-        Self(member)
+impl ClientAdmin {
+    pub(crate) const fn new(cluster: ClusterHandle) -> Self {
+        Self(cluster)
     }
 
-    fn names(&self) -> BTreeMap<NodeId, String> {
+    fn node_names(&self) -> BTreeMap<NodeId, String> {
         let mut names = BTreeMap::new();
         self.0.view(|view| {
             names = view
                 .members()
-                .map(|it| (it.id, it.name.to_string()))
+                .map(|member| (member.id, member.name.to_string()))
                 .collect();
         });
         names
     }
 
-    async fn served_from(&self, from: &str, limit: u32) -> Result<ClientReports, Problem> {
+    /// Fetches up to `limit` client IDs, starting at `from`, and the node that owns each.
+    async fn fetch_owners(&self, from: &str, limit: u32) -> Result<ClientReports, Problem> {
         let from = from.to_owned();
         match self
-            .ask_a_core(ControlRequest::Clients { from, limit })
+            .call_any_core(ControlRequest::Clients { from, limit })
             .await?
         {
-            ControlResponse::Clients(served) => Ok(served),
-            other => Err(unexpected(&other)),
+            ControlResponse::Clients(owners) => Ok(owners),
+            other => Err(unexpected_response(&other)),
         }
     }
 
-    async fn sessions(&self, request: ControlRequest) -> Result<PersistentSessionPage, Problem> {
-        let reports = match self.ask_a_core(request).await? {
+    async fn fetch_sessions(
+        &self,
+        request: ControlRequest,
+    ) -> Result<PersistentSessionPage, Problem> {
+        let reports = match self.call_any_core(request).await? {
             ControlResponse::Sessions(reports) => reports,
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
-        let names = self.names();
-        let info = |report: SessionReport| kept_session_info(report, &names);
+        let names = self.node_names();
+        let to_info = |report: SessionReport| persistent_session_info(report, &names);
         Ok(PersistentSessionPage {
-            sessions: reports.sessions.into_iter().map(info).collect(),
+            sessions: reports.sessions.into_iter().map(to_info).collect(),
             total: reports.total,
             next: None,
         })
     }
 
-    async fn ask_a_core(&self, request: ControlRequest) -> Result<ControlResponse, Problem> {
-        let mut why = no_cluster();
+    /// Tries each core in turn and returns the first response.
+    async fn call_any_core(&self, request: ControlRequest) -> Result<ControlResponse, Problem> {
+        let mut last_error = not_in_cluster();
         for core in self.0.cores() {
-            match self.0.ask(core, request.clone()).await {
-                Ok(answer) => return Ok(answer),
+            match self.0.call(core, request.clone()).await {
+                Ok(response) => return Ok(response),
                 Err(error) => {
-                    why = Problem::new(Code::Unavailable, format!("no core answers: {error}"))
-                        .with_hint("see who is there: quorate cluster status");
+                    last_error =
+                        Problem::new(Code::Unavailable, format!("no core responded: {error}"))
+                            .with_hint("run `quorate cluster status` to see which nodes are up");
                 }
             }
         }
-        Err(why)
+        Err(last_error)
     }
 
-    /// All of them, or those that a message of that topic would take.
-    async fn routes(
+    /// Returns one page of routes, restricted to filters that match `topic` if it is given.
+    async fn route_page(
         &self,
         topic: Option<TopicName>,
-        span: PageRequest,
+        page_request: PageRequest,
     ) -> Result<RoutePage, Problem> {
-        let from = span.from.map(TopicFilter::new).transpose();
+        let from = page_request.from.map(TopicFilter::new).transpose();
         let from = from.map_err(|error| Problem::new(Code::Usage, error.to_string()))?;
         let list = self.route_list()?;
-        let limit = span.limit as usize + 1;
-        let found = off_the_reactor(move || {
+        let limit = page_request.limit as usize + 1;
+        let scan = run_blocking(move || {
             let total = match &topic {
                 Some(topic) => list.count_matching(topic),
                 None => list.len(),
             };
             (total, list.page(topic.as_ref(), from.as_ref(), limit))
         });
-        let (total, page) = found.await?;
+        let (total, page) = scan.await?;
         let mut routes = self.route_infos(page);
-        let next = cut(&mut routes, span.limit, |route| route.filter.clone());
+        let next = truncate_page(&mut routes, page_request.limit, |route| {
+            route.filter.clone()
+        });
         Ok(RoutePage {
             routes,
             total: total as u64,
@@ -113,64 +127,70 @@ impl Clients {
         })
     }
 
-    /// What the nodes say of these clients that answer.
+    /// Fetches session details from each client's node. Clients on nodes that do not respond are
+    /// returned without details.
     async fn describe(&self, clients: &[(ClientId, NodeId)]) -> Vec<ClientInfo> {
         let mut by_node = BTreeMap::<NodeId, Vec<ClientId>>::new();
         for (client, node) in clients {
             by_node.entry(*node).or_default().push(client.clone());
         }
-        let asked = by_node.into_iter().map(|(node, clients)| async move {
-            match self.0.ask(node, ControlRequest::Describe { clients }).await {
-                Ok(ControlResponse::Described(reports)) => reports,
+        let requests = by_node.into_iter().map(|(node, clients)| async move {
+            match self
+                .0
+                .call(node, ControlRequest::DescribeClients { clients })
+                .await
+            {
+                Ok(ControlResponse::ClientDetails(reports)) => reports,
                 _ => Vec::new(),
             }
         });
-        let reports = join_all(asked).await.into_iter().flatten();
+        let reports = join_all(requests).await.into_iter().flatten();
         let mut reports: BTreeMap<ClientId, ClientReport> = reports
             .map(|report| (report.client.clone(), report))
             .collect();
-        let names = self.names();
-        let info = |(client, node): &(ClientId, NodeId)| ClientInfo {
+        let names = self.node_names();
+        let to_info = |(client, node): &(ClientId, NodeId)| ClientInfo {
             id: client.to_string(),
-            node: name_of(&names, *node),
+            node: node_name(&names, *node),
             session: reports.remove(client).map(session_info),
         };
-        clients.iter().map(info).collect()
+        clients.iter().map(to_info).collect()
     }
 
     fn route_list(&self) -> Result<RouteList, Problem> {
         let mut list = None;
         self.0.view(|view| list = Some(view.route_list()));
-        list.ok_or_else(no_cluster)
+        list.ok_or_else(not_in_cluster)
     }
 
-    fn route_infos(&self, found: BTreeMap<TopicFilter, Vec<NodeId>>) -> Vec<RouteInfo> {
-        let names = self.names();
-        let info = |(filter, nodes): (TopicFilter, Vec<NodeId>)| RouteInfo {
+    fn route_infos(&self, routes: BTreeMap<TopicFilter, Vec<NodeId>>) -> Vec<RouteInfo> {
+        let names = self.node_names();
+        let to_info = |(filter, nodes): (TopicFilter, Vec<NodeId>)| RouteInfo {
             filter: filter.to_string(),
             nodes: nodes
                 .into_iter()
-                .map(|node| name_of(&names, node))
+                .map(|node| node_name(&names, node))
                 .collect(),
         };
-        found.into_iter().map(info).collect()
+        routes.into_iter().map(to_info).collect()
     }
 
-    async fn decide(&self, command: Command) -> Result<(), Problem> {
-        let unavailable = |error: &dyn Display| {
+    /// Proposes `command` and waits until it is committed or rejected.
+    async fn propose(&self, command: Command) -> Result<(), Problem> {
+        let try_again = |error: &dyn Display| {
             Problem::new(Code::TryAgain, error.to_string())
-                .with_hint("see whether there is a leader: quorate cluster status")
+                .with_hint("run `quorate cluster status` to check for a leader")
         };
-        let decided = tokio::time::timeout(PATIENCE, self.0.propose(vec![command])).await;
-        let decided = decided
-            .map_err(|_| unavailable(&"no answer in time; it may be done later"))?
-            .map_err(|error| unavailable(&error))?;
-        match decided.replies.into_iter().next() {
+        let outcome = tokio::time::timeout(PROPOSE_TIMEOUT, self.0.propose(vec![command])).await;
+        let outcome = outcome
+            .map_err(|_| try_again(&"request timed out; it may still take effect"))?
+            .map_err(|error| try_again(&error))?;
+        match outcome.replies.into_iter().next() {
             Some(Decision::Rejected(rejection)) => {
-                let told = |code| Problem::new(code, rejection.to_string());
+                let problem = |code| Problem::new(code, rejection.to_string());
                 Err(match rejection {
-                    Rejection::NoSuchClient => told(Code::Usage).with_hint(WHO),
-                    _ => told(Code::NotAllowed),
+                    Rejection::NoSuchClient => problem(Code::Usage).with_hint(UNKNOWN_CLIENT_HINT),
+                    _ => problem(Code::NotAllowed),
                 })
             }
             _ => Ok(()),
@@ -178,17 +198,17 @@ impl Clients {
     }
 }
 
-impl ClientService for Clients {
-    fn list_clients(&self, span: PageRequest) -> Reply<'_, ClientPage> {
+impl ClientService for ClientAdmin {
+    fn list_clients(&self, page_request: PageRequest) -> Reply<'_, ClientPage> {
         async move {
-            let from = span.from.unwrap_or_default();
-            let mut served = self.served_from(&from, span.limit + 1).await?;
-            let next = cut(&mut served.clients, span.limit, |(client, _)| {
+            let from = page_request.from.unwrap_or_default();
+            let mut owners = self.fetch_owners(&from, page_request.limit + 1).await?;
+            let next = truncate_page(&mut owners.clients, page_request.limit, |(client, _)| {
                 client.to_string()
             });
             Ok(ClientPage {
-                clients: self.describe(&served.clients).await,
-                total: served.total,
+                clients: self.describe(&owners.clients).await,
+                total: owners.total,
                 next,
             })
         }
@@ -197,39 +217,42 @@ impl ClientService for Clients {
 
     fn show_client(&self, id: String) -> Reply<'_, ClientInfo> {
         async move {
-            let mut served = self.served_from(&id, 1).await?;
-            served.clients.retain(|(client, _)| client.as_str() == id);
-            let mut described = self.describe(&served.clients).await;
-            described.pop().ok_or_else(|| unknown(&id))
+            let mut owners = self.fetch_owners(&id, 1).await?;
+            owners.clients.retain(|(client, _)| client.as_str() == id);
+            let mut clients = self.describe(&owners.clients).await;
+            clients.pop().ok_or_else(|| unknown_client(&id))
         }
         .boxed()
     }
 
     fn kick_client(&self, id: String) -> Reply<'_, ()> {
         async move {
-            let client = client_id(&id)?;
-            tracing::info!(client = %client, "an operator ends a client's session");
-            self.decide(Command::Kick { client }).await
+            let client = parse_client_id(&id)?;
+            tracing::info!(client = %client, "operator is kicking client");
+            self.propose(Command::Kick { client }).await
         }
         .boxed()
     }
 
-    fn list_sessions(&self, span: PageRequest) -> Reply<'_, PersistentSessionPage> {
+    fn list_sessions(&self, page_request: PageRequest) -> Reply<'_, PersistentSessionPage> {
         async move {
-            let from = span.from.unwrap_or_default();
-            // With one more, its filters are not asked for.
-            let limit = span.limit + 1;
+            let from = page_request.from.unwrap_or_default();
+            // Fetch one extra session to find the start of the next page. This also avoids a limit
+            // of 1, which would make the core include topic filters.
+            let limit = page_request.limit + 1;
             let mut page = self
-                .sessions(ControlRequest::Sessions { from, limit })
+                .fetch_sessions(ControlRequest::Sessions { from, limit })
                 .await?;
-            page.next = cut(&mut page.sessions, span.limit, |it| it.client.clone());
+            page.next = truncate_page(&mut page.sessions, page_request.limit, |session| {
+                session.client.clone()
+            });
             Ok(page)
         }
         .boxed()
     }
 
-    fn neediest_sessions(&self, limit: u32) -> Reply<'_, PersistentSessionPage> {
-        self.sessions(ControlRequest::NeediestSessions { limit })
+    fn list_sessions_by_backlog(&self, limit: u32) -> Reply<'_, PersistentSessionPage> {
+        self.fetch_sessions(ControlRequest::SessionsByBacklog { limit })
             .boxed()
     }
 
@@ -237,45 +260,59 @@ impl ClientService for Clients {
         async move {
             let (from, limit) = (client.clone(), 1);
             let page = self
-                .sessions(ControlRequest::Sessions { from, limit })
+                .fetch_sessions(ControlRequest::Sessions { from, limit })
                 .await?;
-            let found = page.sessions.into_iter().find(|it| it.client == client);
-            found.ok_or_else(|| {
-                let error = format!("the cluster keeps no session of {client:?}");
+            let session = page
+                .sessions
+                .into_iter()
+                .find(|session| session.client == client);
+            session.ok_or_else(|| {
+                let error = format!("no persistent session for client {client:?}");
                 Problem::new(Code::Usage, error)
-                    .with_hint("see those that there are: quorate session list")
+                    .with_hint("run `quorate session list` to see all sessions")
             })
         }
         .boxed()
     }
 
-    fn list_routes(&self, span: PageRequest) -> Reply<'_, RoutePage> {
-        self.routes(None, span).boxed()
+    fn list_routes(&self, page_request: PageRequest) -> Reply<'_, RoutePage> {
+        self.route_page(None, page_request).boxed()
     }
 
-    fn match_routes(&self, topic: String, span: PageRequest) -> Reply<'_, RoutePage> {
+    fn match_routes(&self, topic: String, page_request: PageRequest) -> Reply<'_, RoutePage> {
         async move {
             let topic = TopicName::new(topic).map_err(|error| {
                 let problem = Problem::new(Code::Usage, error.to_string());
-                problem.with_hint("give a topic that a message may have, like plant/7/heat")
+                problem.with_hint("use a topic name without wildcards, like plant/7/heat")
             })?;
-            self.routes(Some(topic), span).await
+            self.route_page(Some(topic), page_request).await
         }
         .boxed()
     }
 
-    fn list_bans(&self, span: PageRequest) -> Reply<'_, BanPage> {
+    fn list_bans(&self, page_request: PageRequest) -> Reply<'_, BanPage> {
         async move {
-            let from = span.from.as_deref().map(subject).transpose()?;
+            let from = page_request
+                .from
+                .as_deref()
+                .map(parse_subject)
+                .transpose()?;
             let (mut bans, mut total) = (Vec::new(), 0);
             self.0.view(|view| {
                 let now = SystemClock.now();
-                let in_force = |from| view.bans_from(from).filter(|(_, ban)| !ban.is_over(now));
-                let found = in_force(from.as_ref()).take(span.limit as usize + 1);
-                bans = found.map(|(subject, ban)| ban_info(subject, ban)).collect();
-                total = in_force(None).count() as u64;
+                let active_bans = |from| {
+                    view.bans_from(from)
+                        .filter(|(_, ban)| !ban.has_expired(now))
+                };
+                let entries = active_bans(from.as_ref()).take(page_request.limit as usize + 1);
+                bans = entries
+                    .map(|(subject, ban)| ban_info(subject, ban))
+                    .collect();
+                total = active_bans(None).count() as u64;
             });
-            let next = cut(&mut bans, span.limit, |ban: &BanInfo| ban.who.clone());
+            let next = truncate_page(&mut bans, page_request.limit, |ban: &BanInfo| {
+                ban.subject.clone()
+            });
             Ok(BanPage { bans, total, next })
         }
         .boxed()
@@ -283,48 +320,49 @@ impl ClientService for Clients {
 
     fn ban(&self, request: BanRequest) -> Reply<'_, ()> {
         async move {
-            let subject = subject(&request.who)?;
+            let subject = parse_subject(&request.subject)?;
             let now = SystemClock.now();
             let until = request
                 .ttl_s
                 .map(|seconds| now.plus_millis(seconds.saturating_mul(1_000)));
             let reason = request.reason;
-            tracing::info!(%subject, reason, "an operator bans");
+            tracing::info!(%subject, reason, "operator is adding ban");
             let ban = Ban { reason, until };
-            self.decide(Command::Ban { subject, ban }).await
+            self.propose(Command::Ban { subject, ban }).await
         }
         .boxed()
     }
 
-    fn unban(&self, who: String) -> Reply<'_, ()> {
+    fn unban(&self, subject_text: String) -> Reply<'_, ()> {
         async move {
-            let subject = subject(&who)?;
+            let subject = parse_subject(&subject_text)?;
             let mut is_banned = false;
             self.0.view(|view| is_banned = view.ban(&subject).is_some());
             if !is_banned {
-                let problem = Problem::new(Code::Usage, format!("{who} is not banned"));
-                return Err(problem.with_hint("see who is: quorate ban list"));
+                let problem = Problem::new(Code::Usage, format!("{subject_text} is not banned"));
+                return Err(problem.with_hint("run `quorate ban list` to see the active bans"));
             }
-            tracing::info!(%subject, "an operator lifts a ban");
-            self.decide(Command::Unban { subject }).await
+            tracing::info!(%subject, "operator is removing ban");
+            self.propose(Command::Unban { subject }).await
         }
         .boxed()
     }
 }
 
-/// Leaves the first `limit`, and says what the next page begins with: one more was looked for.
-fn cut<T>(found: &mut Vec<T>, limit: u32, name: impl Fn(&T) -> String) -> Option<String> {
-    let next = found.get(limit as usize).map(name);
-    found.truncate(limit as usize);
+/// Truncates `items` to `limit` and returns the key that starts the next page, if any. The caller
+/// must have fetched one item more than `limit`.
+fn truncate_page<T>(items: &mut Vec<T>, limit: u32, key: impl Fn(&T) -> String) -> Option<String> {
+    let next = items.get(limit as usize).map(key);
+    items.truncate(limit as usize);
     next
 }
 
-/// It may look at millions of rows.
-async fn off_the_reactor<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
+/// Runs `task` on the blocking pool, since a route scan may visit millions of rows.
+async fn run_blocking<T: Send + 'static>(
+    task: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Problem> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Problem::new(Code::Internal, error.to_string()))
+    let result = tokio::task::spawn_blocking(task).await;
+    result.map_err(|error| Problem::new(Code::Internal, error.to_string()))
 }
 
 fn session_info(report: ClientReport) -> SessionInfo {
@@ -342,57 +380,57 @@ fn session_info(report: ClientReport) -> SessionInfo {
     }
 }
 
-fn kept_session_info(
+fn persistent_session_info(
     report: SessionReport,
     names: &BTreeMap<NodeId, String>,
 ) -> PersistentSessionInfo {
-    let ends = report.ends.filter(|ends| ends.get() < u64::MAX);
+    let expires = report.expires.filter(|expires| expires.get() < u64::MAX);
     PersistentSessionInfo {
         client: report.client.to_string(),
-        node: report.node.map(|node| name_of(names, node)),
-        ends: ends.map(|ends| ends.rfc3339()),
-        behind: report.behind,
-        waiting: report.waiting.map(|waiting| BacklogInfo {
-            messages: waiting.messages,
-            bytes: waiting.bytes,
-            is_all: waiting.is_all,
+        node: report.node.map(|node| node_name(names, node)),
+        expires: expires.map(|expires| expires.rfc3339()),
+        lag: report.lag,
+        backlog: report.backlog.map(|backlog| BacklogInfo {
+            messages: backlog.messages,
+            bytes: backlog.bytes,
+            complete: backlog.complete,
         }),
         subscriptions: report.subscriptions,
         filters: report.filters.iter().map(ToString::to_string).collect(),
     }
 }
 
-fn unexpected(answer: &ControlResponse) -> Problem {
-    Problem::new(Code::Internal, format!("{answer:?}"))
+fn unexpected_response(response: &ControlResponse) -> Problem {
+    Problem::new(Code::Internal, format!("unexpected response: {response:?}"))
 }
 
 fn ban_info(subject: &BanSubject, ban: &Ban) -> BanInfo {
     BanInfo {
-        who: subject.to_string(),
+        subject: subject.to_string(),
         reason: ban.reason.clone(),
         until: ban.until.map(|until| until.rfc3339()),
     }
 }
 
-fn name_of(names: &BTreeMap<NodeId, String>, node: NodeId) -> String {
+fn node_name(names: &BTreeMap<NodeId, String>, node: NodeId) -> String {
     let name = names.get(&node).cloned();
     name.unwrap_or_else(|| node.to_string())
 }
 
-fn client_id(id: &str) -> Result<ClientId, Problem> {
+fn parse_client_id(id: &str) -> Result<ClientId, Problem> {
     ClientId::new(id).map_err(|error| Problem::new(Code::Usage, error.to_string()))
 }
 
-fn subject(who: &str) -> Result<BanSubject, Problem> {
-    let subject = who.parse::<BanSubject>();
-    subject.map_err(|error| Problem::new(Code::Usage, format!("{who:?}: {error}")))
+fn parse_subject(subject_text: &str) -> Result<BanSubject, Problem> {
+    let subject = subject_text.parse::<BanSubject>();
+    subject.map_err(|error| Problem::new(Code::Usage, format!("{subject_text:?}: {error}")))
 }
 
-fn unknown(id: &str) -> Problem {
-    Problem::new(Code::Usage, format!("no client has the id {id:?}")).with_hint(WHO)
+fn unknown_client(id: &str) -> Problem {
+    Problem::new(Code::Usage, format!("no client with ID {id:?}")).with_hint(UNKNOWN_CLIENT_HINT)
 }
 
-fn no_cluster() -> Problem {
-    Problem::new(Code::Unavailable, "this node is in no cluster yet")
-        .with_hint("see how it goes on: quorate cluster status")
+fn not_in_cluster() -> Problem {
+    Problem::new(Code::Unavailable, "this node is not in a cluster yet")
+        .with_hint("run `quorate cluster status` to see its progress")
 }

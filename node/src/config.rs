@@ -1,45 +1,47 @@
-//! What a node runs with, read from where this process was told to look.
+//! Loads the node's configuration from a file, the environment and command-line flags.
 
 use std::path::Path;
 
-use quorate_conf::{Loaded, Sources};
+use quorate_conf::{LoadedConfig, Sources};
 
 use crate::cli::Failure;
 
-/// Reads the file, the environment and the flags. `dir` is `--dir`, which
-/// stands for `--set node.data_dir=..` and wins over it.
+/// Loads and validates the configuration. `overrides` are the `--set` flags. `dir` is `--dir`,
+/// which is shorthand for `--set node.data_dir=..` and takes precedence over it.
 pub(crate) fn load(
-    config: Option<&Path>,
-    sets: &[String],
+    config_file: Option<&Path>,
+    overrides: &[String],
     dir: Option<&Path>,
-) -> Result<Loaded, Failure> {
-    let mut sets = sets.to_vec();
+) -> Result<LoadedConfig, Failure> {
+    let mut overrides = overrides.to_vec();
     if let Some(dir) = dir {
-        sets.push(data_dir(dir)?);
+        overrides.push(data_dir_override(dir)?);
     }
     let sources = Sources {
-        file: config.map(Path::to_owned),
+        file: config_file.map(Path::to_owned),
         env: environment(),
-        sets,
+        overrides,
     };
     quorate_conf::load(&sources).map_err(Failure::from)
 }
 
-/// Quoted: a path with quotes of its own would be read as TOML.
-fn data_dir(dir: &Path) -> Result<String, Failure> {
+/// Formats `dir` as a `KEY=VALUE` override. The path is quoted so that any quotes in it are not
+/// interpreted as TOML.
+fn data_dir_override(dir: &Path) -> Result<String, Failure> {
     let dir = dir.to_str().ok_or_else(|| {
         Failure::usage(
-            format!("--dir {}: the path is not UTF-8", dir.display()),
-            "use a data directory whose path is UTF-8, as configuration is",
+            format!("--dir {}: path is not valid UTF-8", dir.display()),
+            "use a data directory whose path is valid UTF-8",
         )
     })?;
     Ok(format!("node.data_dir={}", serde_json::Value::from(dir)))
 }
 
-/// Without the variables that are no UTF-8: none of ours can be one.
+/// Returns the environment variables, skipping those that are not UTF-8, which cannot be valid
+/// settings.
 fn environment() -> Vec<(String, String)> {
-    let all = std::env::vars_os();
-    all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+    let vars = std::env::vars_os();
+    vars.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()
 }
 
@@ -48,10 +50,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_directory_of_the_command_line_wins() {
-        let sets = ["node.data_dir=/elsewhere".to_owned()];
+    fn dir_flag_overrides_set_flag() {
+        let overrides = ["node.data_dir=/elsewhere".to_owned()];
         for dir in ["/data", "relative dir", "\"quoted\"", "back\\slash"] {
-            let loaded = load(None, &sets, Some(Path::new(dir))).unwrap();
+            let loaded = load(None, &overrides, Some(Path::new(dir))).unwrap();
             assert_eq!(loaded.config.node.data_dir, Path::new(dir));
         }
     }

@@ -1,11 +1,11 @@
-//! A node's directory: who may open it, and what is where in it.
+//! A node's data directory: its layout, lock and permissions.
 //!
 //! ```text
-//! lock         held while a node runs
-//! identity     who the node is, with its keys
-//! raft-ID/     the store of that identity; messages/ in it, its shards of the message log
-//! discovery-off  is there when somebody has said that this node is to look for no cores
-//! admin.sock   the admin API
+//! lock           locked while a node is running
+//! identity       the node's name, membership and keys
+//! raft-ID/       the Raft store of node ID; messages/ inside holds its message log shards
+//! discovery-off  exists if an operator has disabled discovery
+//! admin.sock     the admin API socket
 //! ```
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -18,12 +18,12 @@ use quorate_model::ids::NodeId;
 use quorate_model::protocol::frame::FrameError;
 use rustix::fs::Mode;
 
-/// The owner's alone.
-const PRIVATE: u32 = 0o700;
+/// Accessible by the owner only.
+const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
-const DISCOVERY_OFF: &str = "discovery-off";
+const DISCOVERY_OFF_FILE: &str = "discovery-off";
 
-/// The directory, locked for as long as this lives.
+/// An open data directory, exclusively locked until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -33,26 +33,23 @@ pub(crate) struct DataDir {
 /// Why a directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataDirError {
-    #[error("another node runs on the data directory {0}")]
+    #[error("data directory {0} is in use by another node")]
     Locked(PathBuf),
-    #[error(
-        "others may write to the data directory {path} (mode {mode:04o}), and so replace what is in it"
-    )]
-    OpenToOthers { path: PathBuf, mode: u32 },
-    #[error("the data directory {path} cannot be used: {cause}")]
+    #[error("data directory {path} is writable by other users (mode {mode:04o})")]
+    WritableByOthers { path: PathBuf, mode: u32 },
+    #[error("cannot use data directory {path}: {cause}")]
     Unusable { path: PathBuf, cause: io::Error },
 }
 
-/// Whatever this process creates from here on is its owner's alone: the files of
-/// the store are made by a library that does not ask. Called before there are
-/// other threads.
-pub(crate) fn keep_new_files_private() {
+/// Sets the umask so that new files are accessible only by their owner. This is needed because the
+/// storage library has no option for file modes. Call it before spawning threads.
+pub(crate) fn set_private_umask() {
     rustix::process::umask(Mode::from_raw_mode(0o077));
 }
 
 impl DataDir {
-    /// Makes the directory where there is none, readable by its owner alone. The
-    /// mode of one that exists is somebody's choice, and stays.
+    /// Opens and locks the directory, creating it with mode 0700 if necessary. The mode of an
+    /// existing directory is checked but never changed.
     pub(crate) fn open(path: &Path) -> Result<Self, DataDirError> {
         let unusable = |cause| DataDirError::Unusable {
             path: path.to_owned(),
@@ -61,7 +58,9 @@ impl DataDir {
         create_durably(path).map_err(unusable)?;
         let path = path.canonicalize().map_err(unusable)?;
         check_mode(&path)?;
-        let lock = private_file().open(path.join("lock")).map_err(unusable)?;
+        let lock = private_file_options()
+            .open(path.join("lock"))
+            .map_err(unusable)?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path, _lock: lock }),
             Err(TryLockError::WouldBlock) => Err(DataDirError::Locked(path)),
@@ -73,95 +72,96 @@ impl DataDir {
         &self.path
     }
 
-    pub(crate) fn store(&self, node: NodeId) -> PathBuf {
+    pub(crate) fn store_path(&self, node: NodeId) -> PathBuf {
         self.path.join(format!("{STORE_PREFIX}{node}"))
     }
 
-    pub(crate) fn message_log(&self, node: NodeId) -> PathBuf {
-        self.store(node).join("messages")
+    pub(crate) fn message_log_path(&self, node: NodeId) -> PathBuf {
+        self.store_path(node).join("messages")
     }
 
-    /// Removes the stores of other identities than this one.
+    /// Deletes the Raft stores of all node IDs other than `node`.
     pub(crate) fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
-        let kept = node.map(|node| self.store(node));
-        let failed = |cause| error("remove old stores in", &self.path, cause);
-        for entry in fs::read_dir(&self.path).map_err(failed)? {
-            let path = entry.map_err(failed)?.path();
-            if is_store(&path) && kept.as_ref() != Some(&path) {
-                fs::remove_dir_all(&path).map_err(|cause| error("remove", &path, cause))?;
+        let current_store = node.map(|node| self.store_path(node));
+        let disk_error = |cause| new_disk_error("remove old stores in", &self.path, cause);
+        for entry in fs::read_dir(&self.path).map_err(disk_error)? {
+            let path = entry.map_err(disk_error)?.path();
+            if is_store(&path) && current_store.as_ref() != Some(&path) {
+                fs::remove_dir_all(&path)
+                    .map_err(|cause| new_disk_error("remove", &path, cause))?;
             }
         }
         Ok(())
     }
 
-    /// `read` makes of the file what it holds.
+    /// Reads the identity file and parses it with `decode`. Returns `None` for a new node.
     pub(crate) fn load_identity<T>(
         &self,
-        read: impl FnOnce(&[u8]) -> Result<T, FrameError>,
+        decode: impl FnOnce(&[u8]) -> Result<T, FrameError>,
     ) -> Result<Option<T>, DiskError> {
         let file = self.identity_file();
         let bytes = match fs::read(&file) {
             Ok(bytes) => bytes,
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => {
-                return self.check_unused().map(|()| None);
+                return self.check_no_store().map(|()| None);
             }
-            Err(cause) => return Err(error("read", &file, cause)),
+            Err(cause) => return Err(new_disk_error("read", &file, cause)),
         };
-        read(&bytes).map(Some).map_err(|cause| match cause {
+        decode(&bytes).map(Some).map_err(|cause| match cause {
             FrameError::WrongKind { .. } => {
-                let cause = "it is that of a node with other roles; a node keeps its roles";
-                error("read", &file, cause)
+                let cause = "it belongs to a node with different roles; roles cannot change";
+                new_disk_error("read", &file, cause)
             }
-            cause => error("read", &file, cause),
+            cause => new_disk_error("read", &file, cause),
         })
     }
 
-    /// A store without an identity is what a partial restore leaves; a first
-    /// start would remove it.
-    fn check_unused(&self) -> Result<(), DiskError> {
-        let failed = |cause| error("read", &self.path, cause);
-        for entry in fs::read_dir(&self.path).map_err(failed)? {
-            let path = entry.map_err(failed)?.path();
+    /// Fails if a Raft store exists. A store without an identity file indicates a partial restore,
+    /// and starting as a new node would delete it.
+    fn check_no_store(&self) -> Result<(), DiskError> {
+        let disk_error = |cause| new_disk_error("read", &self.path, cause);
+        for entry in fs::read_dir(&self.path).map_err(disk_error)? {
+            let path = entry.map_err(disk_error)?.path();
             if is_store(&path) {
-                let place = self.identity_file();
-                let cause = format!("it is missing, and {} is there", path.display());
-                return Err(error("read", &place, cause));
+                let identity_file = self.identity_file();
+                let cause = format!("the file is missing, but {} exists", path.display());
+                return Err(new_disk_error("read", &identity_file, cause));
             }
         }
         Ok(())
     }
 
-    /// The old file or the new one is there after a crash.
+    /// Replaces the identity file atomically: a crash leaves either the old or the new contents.
     pub(crate) fn save_identity(&self, identity: &[u8]) -> Result<(), DiskError> {
         let file = self.identity_file();
-        let next = self.path.join("identity.next");
+        let temp_path = self.path.join("identity.next");
         let write = || -> io::Result<()> {
-            let mut opened = private_file().truncate(true).open(&next)?;
-            opened.write_all(identity)?;
-            opened.sync_all()?;
-            fs::rename(&next, &file)?;
+            let mut temp_file = private_file_options().truncate(true).open(&temp_path)?;
+            temp_file.write_all(identity)?;
+            temp_file.sync_all()?;
+            fs::rename(&temp_path, &file)?;
             File::open(&self.path)?.sync_all()
         };
-        write().map_err(|cause| error("write", &file, cause))
+        write().map_err(|cause| new_disk_error("write", &file, cause))
     }
 
-    pub(crate) fn may_discover(&self) -> bool {
-        !self.path.join(DISCOVERY_OFF).exists()
+    pub(crate) fn is_discovery_enabled(&self) -> bool {
+        !self.path.join(DISCOVERY_OFF_FILE).exists()
     }
 
-    pub(crate) fn set_may_discover(&self, may: bool) -> Result<(), DiskError> {
-        let file = self.path.join(DISCOVERY_OFF);
+    pub(crate) fn set_discovery_enabled(&self, enabled: bool) -> Result<(), DiskError> {
+        let file = self.path.join(DISCOVERY_OFF_FILE);
         let write = || -> io::Result<()> {
-            match may {
+            match enabled {
                 true => match fs::remove_file(&file) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                     _ => {}
                 },
-                false => private_file().open(&file)?.sync_all()?,
+                false => private_file_options().open(&file)?.sync_all()?,
             }
             File::open(&self.path)?.sync_all()
         };
-        write().map_err(|cause| error("change", &file, cause))
+        write().map_err(|cause| new_disk_error("change", &file, cause))
     }
 
     fn identity_file(&self) -> PathBuf {
@@ -169,18 +169,18 @@ impl DataDir {
     }
 }
 
-/// The name of a new directory stands in its parent, and has to be on disk
-/// before anything in it counts.
+/// Creates `path` and any missing ancestors, syncing each parent so that the new directory entries
+/// survive a crash.
 fn create_durably(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    match DirBuilder::new().mode(PRIVATE).create(path) {
+    match DirBuilder::new().mode(PRIVATE_DIR_MODE).create(path) {
         Ok(()) => File::open(parent)?.sync_all(),
         Err(_) if path.is_dir() => Ok(()),
-        // A parent that is there, and in which there can be no directory, is no reason to
-        // make it: in /proc, the system says the same.
+        // Recurse only if the parent is really missing. In /proc, `mkdir` returns `NotFound` even
+        // though the parent exists.
         Err(error) if error.kind() == io::ErrorKind::NotFound && !parent.is_dir() => {
             create_durably(parent)?;
             create_durably(path)
@@ -189,8 +189,8 @@ fn create_durably(path: &Path) -> io::Result<()> {
     }
 }
 
-/// What is in it can't be read by others in any case. Whoever may write to it
-/// can put other files in place of them.
+/// Rejects a directory that other users can write to, since they could replace its files. Read
+/// access only causes a warning, because the files themselves are private.
 fn check_mode(path: &Path) -> Result<(), DataDirError> {
     let metadata = fs::metadata(path).map_err(|cause| DataDirError::Unusable {
         path: path.to_owned(),
@@ -199,13 +199,13 @@ fn check_mode(path: &Path) -> Result<(), DataDirError> {
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o022 != 0 {
         let path = path.to_owned();
-        return Err(DataDirError::OpenToOthers { path, mode });
+        return Err(DataDirError::WritableByOthers { path, mode });
     }
     if mode & 0o055 != 0 {
         tracing::warn!(
             path = %path.display(),
             mode = format!("{mode:04o}"),
-            "others may look into the data directory; chmod 700 keeps them out"
+            "data directory is accessible to other users; restrict it with chmod 700"
         );
     }
     Ok(())
@@ -216,16 +216,16 @@ fn is_store(path: &Path) -> bool {
     name.is_some_and(|name| name.starts_with(STORE_PREFIX))
 }
 
-fn private_file() -> OpenOptions {
+fn private_file_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false).mode(0o600);
     options
 }
 
-fn error(operation: &'static str, place: &Path, cause: impl ToString) -> DiskError {
+fn new_disk_error(operation: &'static str, path: &Path, cause: impl ToString) -> DiskError {
     DiskError {
         operation,
-        place: place.display().to_string(),
+        target: path.display().to_string(),
         cause: cause.to_string(),
     }
 }
@@ -243,9 +243,9 @@ mod tests {
         NodeIdentity {
             name: NodeName::new("core1@127.0.0.1").unwrap(),
             incarnation: Incarnation::new(incarnation),
-            standing: MembershipState::Fresh,
-            joining: None,
-            is_outlived: false,
+            state: MembershipState::Fresh,
+            pending_join: None,
+            is_superseded: false,
         }
     }
 
@@ -254,22 +254,22 @@ mod tests {
     }
 
     #[test]
-    fn one_node_at_a_time_and_nobody_else_reads() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a/b");
+    fn directory_is_locked_and_private() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("a/b");
         let dir = DataDir::open(&path).unwrap();
         assert!(matches!(DataDir::open(&path), Err(DataDirError::Locked(_))));
         dir.save_identity(&identity(1).encode()).unwrap();
         assert_eq!(mode(&path), 0o700);
-        assert_eq!(mode(&folder.path().join("a")), 0o700);
+        assert_eq!(mode(&temp_dir.path().join("a")), 0o700);
         assert_eq!(mode(&path.join("identity")), 0o600);
         drop(dir);
         DataDir::open(&path).unwrap();
     }
 
-    /// In /proc, a directory cannot be made because there is none of that name.
+    /// In /proc, `mkdir` fails with `NotFound`, which must not cause endless recursion.
     #[test]
-    fn a_directory_that_cannot_be_made_is_an_error() {
+    fn uncreatable_directory_is_an_error() {
         for path in ["/proc/quorate", "/proc/quorate/data"] {
             let error = DataDir::open(Path::new(path)).unwrap_err();
             assert!(matches!(error, DataDirError::Unusable { .. }), "{error}");
@@ -277,31 +277,31 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_was_there_keeps_its_mode() {
-        let folder = tempfile::tempdir().unwrap();
+    fn existing_directory_keeps_its_mode() {
+        let temp_dir = tempfile::tempdir().unwrap();
         let set_mode = |mode| {
             let mode = fs::Permissions::from_mode(mode);
-            fs::set_permissions(folder.path(), mode).unwrap();
+            fs::set_permissions(temp_dir.path(), mode).unwrap();
         };
-        for kept in [0o700, 0o500, 0o750, 0o755] {
-            set_mode(kept);
-            // Only the superuser may write where the mode forbids it.
-            let _ = DataDir::open(folder.path());
-            assert_eq!(mode(folder.path()), kept);
+        for safe_mode in [0o700, 0o500, 0o750, 0o755] {
+            set_mode(safe_mode);
+            // Ignore the result: with mode 0500, only root can create the lock file.
+            let _ = DataDir::open(temp_dir.path());
+            assert_eq!(mode(temp_dir.path()), safe_mode);
         }
-        for open in [0o770, 0o702, 0o777, 0o2775] {
-            set_mode(open);
-            let refused = DataDir::open(folder.path()).unwrap_err();
-            let shown = format!("mode {open:04o}");
-            assert!(refused.to_string().contains(&shown), "{refused}");
-            assert_eq!(mode(folder.path()), open & 0o777);
+        for writable_mode in [0o770, 0o702, 0o777, 0o2775] {
+            set_mode(writable_mode);
+            let error = DataDir::open(temp_dir.path()).unwrap_err();
+            let expected = format!("mode {writable_mode:04o}");
+            assert!(error.to_string().contains(&expected), "{error}");
+            assert_eq!(mode(temp_dir.path()), writable_mode & 0o777);
         }
     }
 
     #[test]
-    fn an_identity_is_there_as_it_was_written_or_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = DataDir::open(&folder.path().join("data")).unwrap();
+    fn identity_round_trips_and_corruption_is_detected() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(&temp_dir.path().join("data")).unwrap();
         assert_eq!(dir.load_identity(NodeIdentity::decode), Ok(None));
         for incarnation in [1, 2] {
             dir.save_identity(&identity(incarnation).encode()).unwrap();
@@ -315,16 +315,16 @@ mod tests {
     }
 
     #[test]
-    fn the_stores_of_former_identities_go() {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = DataDir::open(&folder.path().join("data")).unwrap();
+    fn stores_of_other_node_ids_are_deleted() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(&temp_dir.path().join("data")).unwrap();
         let (old, new) = (NodeId::new(1), NodeId::new(2));
         for node in [old, new] {
-            fs::create_dir(dir.store(node)).unwrap();
+            fs::create_dir(dir.store_path(node)).unwrap();
         }
         dir.discard_stores_except(Some(new)).unwrap();
-        assert!(!dir.store(old).exists() && dir.store(new).exists());
+        assert!(!dir.store_path(old).exists() && dir.store_path(new).exists());
         dir.discard_stores_except(None).unwrap();
-        assert!(!dir.store(new).exists() && dir.path().join("lock").exists());
+        assert!(!dir.store_path(new).exists() && dir.path().join("lock").exists());
     }
 }

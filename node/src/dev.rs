@@ -1,12 +1,12 @@
-//! `quorate dev`: a whole cluster on this machine, one process a node.
+//! `quorate dev`: runs a complete cluster on this machine, with one child process per node.
 //!
-//! ```text
-//! plan (names, ports) -> process (spawn `node start`) -> forming (cores join core1,
-//!     then replicants find them)
-//!     -> summary, then until a signal: log_tail, report -> stop
-//! ```
+//! 1. `plan` and `ports` choose the node names and ports.
+//! 2. `process` spawns `quorate node start` for each node.
+//! 3. `formation` joins the cores into one cluster and waits for the replicants.
+//! 4. `summary` prints the result.
+//! 5. `log_tail` and `report` relay warnings and exits until a signal stops the cluster.
 
-mod forming;
+mod formation;
 mod log_tail;
 mod plan;
 mod ports;
@@ -28,73 +28,76 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use self::plan::{Plan, PlanError};
-use self::process::{COOKIE_FILE, NodeProcess, check_settings};
-use self::report::{show_end, show_log};
+use self::process::{COOKIE_FILE, NodeProcess, check_overrides};
+use self::report::{show_exit, show_warnings};
 use crate::cli::{DevArgs, Failure, Output};
 
-/// In the directory of a cluster that is kept.
+/// Name of the lock file in a persistent cluster directory.
 const LOCK_FILE: &str = "dev.lock";
-/// How often the nodes and their logs are looked at.
-const PERIOD: Duration = Duration::from_millis(200);
-/// What a node gets to stop in by itself.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
+/// How often node processes and their logs are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long nodes have to stop gracefully before they are killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Brings the cluster up, and returns when a signal ends it.
+/// Starts the cluster and runs it until a signal arrives.
 pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
-    let home = Home::open(args.dir.as_deref())?;
-    let plan = Plan::make(home.path(), args.cores, args.replicants, args.port);
+    let cluster_dir = ClusterDir::open(args.dir.as_deref())?;
+    let plan = Plan::load_or_create(cluster_dir.path(), args.cores, args.replicants, args.port);
     let mut plan = plan.map_err(Problem::from)?;
-    plan.sets.clone_from(&args.set);
-    check_settings(&plan, home.path())?;
+    plan.overrides.clone_from(&args.set);
+    check_overrides(&plan, cluster_dir.path())?;
     plan.check_ports().map_err(Problem::from)?;
-    for (replicant, wanted) in plan.replicants.iter().zip(args.port..) {
-        if let Some(port) = replicant.mqtt_port.filter(|port| *port != wanted) {
+    for (replicant, requested_port) in plan.replicants.iter().zip(args.port..) {
+        if let Some(port) = replicant.mqtt_port.filter(|port| *port != requested_port) {
             let name = replicant.node_name();
-            output.note(&format!("{name} has the MQTT port {port}, not {wanted}"));
+            output.note(&format!(
+                "{name} uses MQTT port {port} instead of {requested_port}"
+            ));
         }
     }
-    plan.store(home.path()).map_err(Problem::from)?;
-    make_cookie(&home.path().join(COOKIE_FILE))?;
+    plan.save(cluster_dir.path()).map_err(Problem::from)?;
+    create_cookie_file(&cluster_dir.path().join(COOKIE_FILE))?;
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::internal(format!("can't start: {error}")))?
-        .block_on(run_cluster(&plan, home.path(), output))
+        .map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))?
+        .block_on(run_cluster(&plan, cluster_dir.path(), output))
 }
 
-/// Where the data of all nodes are.
-enum Home {
-    /// One `dev` at a time: another's nodes would answer in place of ours.
-    Kept { dir: PathBuf, _lock: File },
-    /// Gone when it is dropped.
+/// The directory that contains the data directories of all nodes.
+enum ClusterDir {
+    /// Given with `--dir`. Locked, because the nodes of a second `quorate dev` would be mistaken
+    /// for ours.
+    Persistent { dir: PathBuf, _lock: File },
+    /// Deleted on drop.
     Temporary(TempDir),
 }
 
-impl Home {
+impl ClusterDir {
     fn open(dir: Option<&Path>) -> Result<Self, Failure> {
         let Some(dir) = dir else {
-            let made = tempfile::Builder::new().prefix("quorate-dev-").tempdir();
-            let made = made.map_err(|error| {
-                Failure::internal(format!("can't make a temporary directory: {error}"))
+            let created = tempfile::Builder::new().prefix("quorate-dev-").tempdir();
+            let created = created.map_err(|error| {
+                Failure::internal(format!("cannot create a temporary directory: {error}"))
             })?;
-            return Ok(Self::Temporary(made));
+            return Ok(Self::Temporary(created));
         };
-        let failed = |source| {
+        let io_error = |source| {
             let path = dir.to_owned();
             Problem::from(PlanError::Io { path, source })
         };
-        let dir = std::path::absolute(dir).map_err(failed)?;
+        let dir = std::path::absolute(dir).map_err(io_error)?;
         let mut builder = DirBuilder::new();
-        let made = builder.recursive(true).mode(0o700).create(&dir);
-        made.map_err(failed)?;
-        let lock = File::create(dir.join(LOCK_FILE)).map_err(failed)?;
+        let created = builder.recursive(true).mode(0o700).create(&dir);
+        created.map_err(io_error)?;
+        let lock = File::create(dir.join(LOCK_FILE)).map_err(io_error)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self::Kept { dir, _lock: lock }),
-            Err(TryLockError::Error(source)) => Err(failed(source).into()),
+            Ok(()) => Ok(Self::Persistent { dir, _lock: lock }),
+            Err(TryLockError::Error(source)) => Err(io_error(source).into()),
             Err(TryLockError::WouldBlock) => {
-                let error = format!("another `quorate dev` runs in {}", dir.display());
+                let error = format!("another `quorate dev` is running in {}", dir.display());
                 Err(Problem::new(Code::TryAgain, error)
-                    .with_hint("stop it first, or use another --dir")
+                    .with_hint("stop it first, or use a different --dir")
                     .into())
             }
         }
@@ -102,15 +105,16 @@ impl Home {
 
     fn path(&self) -> &Path {
         match self {
-            Self::Kept { dir, .. } => dir,
+            Self::Persistent { dir, .. } => dir,
             Self::Temporary(dir) => dir.path(),
         }
     }
 }
 
-/// One that is kept stays: the nodes were let in by it.
-fn make_cookie(path: &Path) -> Result<(), Failure> {
-    let failed = |source| {
+/// Writes a random cookie, the shared secret that admits nodes. An existing cookie is kept, since
+/// the existing nodes joined with it.
+fn create_cookie_file(path: &Path) -> Result<(), Failure> {
+    let io_error = |source| {
         let path = path.to_owned();
         Problem::from(PlanError::Io { path, source })
     };
@@ -118,88 +122,89 @@ fn make_cookie(path: &Path) -> Result<(), Failure> {
     let mut file = match options.write(true).create_new(true).mode(0o600).open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
-        Err(error) => return Err(failed(error).into()),
+        Err(error) => return Err(io_error(error).into()),
     };
     let mut bytes = [0; 16];
-    let drawn = SystemRandom::new().fill(&mut bytes);
-    drawn.map_err(|_| Failure::internal("the system has no random numbers".to_owned()))?;
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled
+        .map_err(|_| Failure::internal("the system random number generator failed".to_owned()))?;
     let cookie = u128::from_ne_bytes(bytes);
-    writeln!(file, "{cookie:032x}").map_err(|error| failed(error).into())
+    writeln!(file, "{cookie:032x}").map_err(|error| io_error(error).into())
 }
 
-async fn run_cluster(plan: &Plan, home: &Path, output: &Output) -> Result<(), Failure> {
+async fn run_cluster(plan: &Plan, cluster_dir: &Path, output: &Output) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let mut nodes = Vec::new();
-    // Nodes that come back need each other, so all start before any is asked.
+    // Restarted cores need each other for a quorum, so start them all before querying any.
     let started = plan.cores.iter().try_for_each(|core| {
-        nodes.push(NodeProcess::start(core, plan, home)?);
+        nodes.push(NodeProcess::start(core, plan, cluster_dir)?);
         Ok(())
     });
-    let done = match started {
+    let result = match started {
         Ok(()) => {
-            let running = form_and_watch(&mut nodes, plan, home, output);
-            unless_signalled(running, &mut signals).await
+            let running = form_and_watch(&mut nodes, plan, cluster_dir, output);
+            run_until_signal(running, &mut signals).await
         }
         Err(failure) => Err(failure),
     };
-    // Replicants first: they say goodbye to the cores.
-    let cores = plan.cores.len().min(nodes.len());
-    stop(&mut nodes[cores..], &mut signals, output).await;
-    stop(&mut nodes[..cores], &mut signals, output).await;
-    done
+    // Stop the replicants first, so that they can still notify the cores.
+    let core_count = plan.cores.len().min(nodes.len());
+    stop(&mut nodes[core_count..], &mut signals, output).await;
+    stop(&mut nodes[..core_count], &mut signals, output).await;
+    result
 }
 
 async fn form_and_watch(
     nodes: &mut Vec<NodeProcess>,
     plan: &Plan,
-    home: &Path,
+    cluster_dir: &Path,
     output: &Output,
 ) -> Result<(), Failure> {
-    forming::form(nodes, output).await?;
-    // They find the cores by themselves, and serve when they have a view.
+    formation::form_cluster(nodes, output).await?;
+    // Replicants discover the cores themselves, and serve once they have replicated the state.
     for replicant in &plan.replicants {
-        nodes.push(NodeProcess::start(replicant, plan, home)?);
+        nodes.push(NodeProcess::start(replicant, plan, cluster_dir)?);
     }
-    forming::wait_ready(nodes, plan.cores.len(), output).await?;
+    formation::wait_ready(nodes, plan.cores.len(), output).await?;
     summary::show(nodes, output)?;
     loop {
         for node in &mut *nodes {
-            show_log(node, output)?;
-            if let Some(status) = node.ends_now()? {
-                show_end(node, status, output)?;
+            show_warnings(node, output)?;
+            if let Some(status) = node.poll_exit()? {
+                show_exit(node, status, output)?;
             }
         }
-        sleep(PERIOD).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A signal is the way in which all this is meant to end.
-async fn unless_signalled(
+/// Runs `running` until a signal arrives. That is the normal way to stop, so it returns `Ok`.
+async fn run_until_signal(
     running: impl Future<Output = Result<(), Failure>>,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     tokio::select! {
-        ended = running => ended,
+        result = running => result,
         () = signals.next() => Ok(()),
     }
 }
 
-/// All at once; who does not end in time, or is still there at a second
-/// signal, is killed.
+/// Sends SIGTERM to all `nodes`, then kills those still running after `STOP_TIMEOUT` or another
+/// signal.
 async fn stop(nodes: &mut [NodeProcess], signals: &mut Signals, output: &Output) {
     for node in &*nodes {
         node.terminate();
     }
-    let all_end = async {
+    let all_exited = async {
         for node in &mut *nodes {
             node.wait().await;
         }
     };
     tokio::select! {
-        _ = timeout(STOP_LIMIT, all_end) => {}
+        _ = timeout(STOP_TIMEOUT, all_exited) => {}
         () = signals.next() => {}
     }
-    for node in nodes.iter_mut().filter(|node| !node.has_ended()) {
+    for node in nodes.iter_mut().filter(|node| !node.has_exited()) {
         output.warning(&format!("killing {}", node.plan.node_name()));
         node.kill();
         node.wait().await;

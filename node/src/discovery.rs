@@ -1,4 +1,5 @@
-//! This node's search for cores: from the configuration to a running one.
+//! Runs this node's discovery of core addresses: builds the configured strategy, drives the search,
+//! and reports its status to the admin API.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -7,14 +8,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_admin::Check;
+use quorate_admin::HealthCheck;
 use quorate_admin::api::{DiscoveredAddress, DiscoveryStatus};
 use quorate_conf::{Config, CoreAddress, DnsRecord, PodAddress, ServerUrl};
 use quorate_core::Platform;
 use quorate_core::{BootstrapDiscovery, BootstrapStatus, DiskError, Phase, ProbeOutcome};
 use quorate_discovery::{
-    AddressType, Dns, DnsConfig, Etcd, EtcdConfig, Files, Fixed, K8s, K8sConfig, Mcast,
-    McastConfig, Own, RecordType, Search, SearchStatus, Server, Strategy,
+    AddressType, ClientTlsFiles, Dns, DnsConfig, Etcd, EtcdConfig, K8s, K8sConfig, LocalCore,
+    Mcast, McastConfig, RecordType, Search, SearchStatus, Server, StaticSeeds, Strategy,
 };
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::ClusterId;
@@ -23,69 +24,73 @@ use quorate_transport::{CookieKey, JoinConnectionError};
 use quorate_wiring::ClusterHandle;
 use tokio::sync::watch;
 
-use crate::machine::Machine;
+use crate::platform::OsPlatform;
 
-/// How often it is looked whether the node still needs it.
-const LOOK: Duration = Duration::from_millis(500);
+/// How often the search is updated with the node's membership state.
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Discovery {
     search: Search,
-    expects: Option<u16>,
-    machine: Arc<Machine>,
-    /// What somebody has said last.
-    may_look: AtomicBool,
+    /// The number of cores required to form a new cluster; `None` if this node only joins.
+    bootstrap_expect: Option<u16>,
+    platform: Arc<OsPlatform>,
+    /// The operator's latest setting, mirrored from the data directory.
+    is_enabled: AtomicBool,
 }
 
 impl Discovery {
-    /// None if the configuration says so.
+    /// Starts discovery, or returns `None` if the strategy is `manual`.
     pub(crate) fn start(
         config: &Config,
         cookie: Option<&CookieKey>,
-        machine: &Arc<Machine>,
+        platform: &Arc<OsPlatform>,
     ) -> Option<Arc<Self>> {
-        let strategy = strategy(config, cookie)?;
-        let may_look = machine.dir().may_discover();
-        let lots = Arc::clone(machine);
-        let search = Search::start(strategy, false, move || Platform::random(&*lots) as u64);
+        let strategy = build_strategy(config, cookie)?;
+        let is_enabled = platform.dir().is_discovery_enabled();
+        let jitter_source = Arc::clone(platform);
+        let search = Search::start(strategy, false, move || {
+            Platform::random(&*jitter_source) as u64
+        });
         Some(Arc::new(Self {
             search,
-            expects: config.cluster.bootstrap_expect,
-            machine: Arc::clone(machine),
-            may_look: AtomicBool::new(may_look),
+            bootstrap_expect: config.cluster.bootstrap_expect,
+            platform: Arc::clone(platform),
+            is_enabled: AtomicBool::new(is_enabled),
         }))
     }
 
-    /// Host and port of each core that there may be.
-    pub(crate) fn places(&self) -> watch::Receiver<Option<Vec<String>>> {
-        self.search.places()
+    /// Watches the `host:port` addresses of candidate cores.
+    pub(crate) fn addresses(&self) -> watch::Receiver<Option<Vec<String>>> {
+        self.search.addresses()
     }
 
-    /// Looks while the node wants it to, and in a hurry while it is in no cluster.
-    pub(crate) async fn follow(self: Arc<Self>, member: ClusterHandle) {
+    /// Keeps the search in step with the node: lookups are more frequent while it is not in a
+    /// cluster, and stop once it is removed or the operator disables them. Never returns.
+    pub(crate) async fn track_membership(self: Arc<Self>, cluster: ClusterHandle) {
         loop {
-            let (is_inside, is_out) = match &member {
+            let (is_joined, is_removed) = match &cluster {
                 ClusterHandle::Core(node) => {
                     let phase = node.phase();
-                    let is_inside = phase == Phase::Member
+                    let is_joined = phase == Phase::Member
                         && node
                             .core()
                             .is_some_and(|core| core.metrics().leader.is_some());
-                    (is_inside, phase == Phase::Removed)
+                    (is_joined, phase == Phase::Removed)
                 }
-                ClusterHandle::Replicant(node) => (node.followed().is_some(), false),
+                ClusterHandle::Replicant(node) => (node.upstream().is_some(), false),
             };
-            self.search.set_settled(is_inside);
+            self.search.set_joined(is_joined);
             self.search
-                .set_enabled(self.may_look.load(Relaxed) && !is_out);
-            tokio::time::sleep(LOOK).await;
+                .set_enabled(self.is_enabled.load(Relaxed) && !is_removed);
+            tokio::time::sleep(MEMBERSHIP_POLL_INTERVAL).await;
         }
     }
 
-    /// What somebody says holds for later starts as well.
-    pub(crate) fn allow(&self, may_look: bool) -> Result<(), DiskError> {
-        self.machine.dir().set_may_discover(may_look)?;
-        self.may_look.store(may_look, Relaxed);
-        self.search.set_enabled(may_look);
+    /// Enables or disables discovery and persists the setting across restarts.
+    pub(crate) fn set_enabled(&self, is_enabled: bool) -> Result<(), DiskError> {
+        self.platform.dir().set_discovery_enabled(is_enabled)?;
+        self.is_enabled.store(is_enabled, Relaxed);
+        self.search.set_enabled(is_enabled);
         Ok(())
     }
 
@@ -93,114 +98,124 @@ impl Discovery {
         self.search.shutdown().await;
     }
 
-    pub(crate) fn status(&self, sought: &BootstrapStatus) -> DiscoveryStatus {
+    pub(crate) fn status(&self, bootstrap: &BootstrapStatus) -> DiscoveryStatus {
         let status = self.search.status();
-        let (problem, hint) = match status.fault {
-            Some(fault) => (Some(fault.what), fault.hint),
+        let (problem, hint) = match status.error {
+            Some(error) => (Some(error.message), error.hint),
             None => (None, None),
         };
-        let places = status.places.into_iter().flatten();
+        let addresses = status.addresses.into_iter().flatten();
         DiscoveryStatus {
             strategy: status.strategy.to_owned(),
             enabled: status.is_enabled,
-            answered_s: status.answered_before.map(|before| before.as_secs()),
-            found: places.map(|address| found(address, &sought.met)).collect(),
+            last_success_s: status.since_last_success.map(|elapsed| elapsed.as_secs()),
+            found: addresses
+                .map(|address| discovered_address(address, &bootstrap.probes))
+                .collect(),
             problem,
             hint,
-            waits_for: sought.waits_for.clone(),
+            waiting_for: bootstrap.waiting_for.clone(),
         }
     }
 
-    /// Of a node that is in its cluster, nothing depends on it.
-    pub(crate) fn check(&self, is_inside: bool) -> Check {
+    /// Returns the `discovery` health check. It always passes for a node that has joined.
+    pub(crate) fn health_check(&self, is_joined: bool) -> HealthCheck {
         let status = self.search.status();
-        Check {
+        HealthCheck {
             name: String::from("discovery"),
-            ok: is_inside || (status.is_enabled && status.fault.is_none()),
-            detail: Some(in_words(&status)),
+            ok: is_joined || (status.is_enabled && status.error.is_none()),
+            detail: Some(describe_status(&status)),
         }
     }
 
-    /// Why it has led to nothing, if that is why.
+    /// Explains why discovery is not working: it is disabled or its last lookup failed.
     pub(crate) fn problem(&self) -> Option<String> {
         let status = self.search.status();
-        let is_off = (!status.is_enabled).then(|| in_words(&status));
-        is_off.or_else(|| status.fault.map(|fault| fault.what))
+        let disabled_message = (!status.is_enabled).then(|| describe_status(&status));
+        disabled_message.or_else(|| status.error.map(|error| error.message))
     }
 }
 
-fn in_words(status: &SearchStatus) -> String {
+fn describe_status(status: &SearchStatus) -> String {
     let strategy = status.strategy;
-    match (&status.fault, &status.places) {
+    match (&status.error, &status.addresses) {
         _ if !status.is_enabled => format!("{strategy} is disabled"),
-        (Some(fault), _) => format!("{strategy}: {fault}"),
-        (None, None) => format!("{strategy} has not answered yet"),
-        (None, Some(places)) => {
-            let before = status.answered_before.unwrap_or_default().as_secs();
-            format!("{strategy} found {}, {before} s ago", places.len())
+        (Some(error), _) => format!("{strategy}: {error}"),
+        (None, None) => format!("{strategy} has no result yet"),
+        (None, Some(addresses)) => {
+            let elapsed_s = status.since_last_success.unwrap_or_default().as_secs();
+            format!(
+                "{strategy} found {} address(es) {elapsed_s}s ago",
+                addresses.len()
+            )
         }
     }
 }
 
-fn found(address: String, met: &[ProbeOutcome]) -> DiscoveredAddress {
-    let met = met.iter().find(|(place, _)| *place == address);
-    let answer = met.map(|(_, met)| match met {
-        Ok(sighting) => {
-            let name = &sighting.name;
-            match (sighting.cluster, sighting.is_joining) {
-                (Some(cluster), _) => format!("{name}, in the cluster {cluster}"),
+/// Pairs `address` with the outcome of the latest bootstrap probe sent to it.
+fn discovered_address(address: String, probes: &[ProbeOutcome]) -> DiscoveredAddress {
+    let probe = probes
+        .iter()
+        .find(|(probed_address, _)| *probed_address == address);
+    let status = probe.map(|(_, outcome)| match outcome {
+        Ok(response) => {
+            let name = &response.name;
+            match (response.cluster, response.is_joining) {
+                (Some(cluster), _) => format!("{name}, member of cluster {cluster}"),
                 (None, true) => format!("{name}, joining a cluster"),
-                (None, false) => format!("{name}, in no cluster yet"),
+                (None, false) => format!("{name}, not in a cluster yet"),
             }
         }
-        Err(ProbeError::Visit(JoinConnectionError::NobodyAnswers { tried })) => {
-            let why = tried.strip_prefix(&format!("{address}: "));
-            why.unwrap_or(tried).to_owned()
+        Err(ProbeError::Connection(JoinConnectionError::Unreachable { attempts })) => {
+            let reason = attempts.strip_prefix(&format!("{address}: "));
+            reason.unwrap_or(attempts).to_owned()
         }
         Err(error) => error.to_string(),
     });
-    DiscoveredAddress { address, answer }
+    DiscoveredAddress { address, status }
 }
 
 impl BootstrapDiscovery for Discovery {
-    fn places(&self) -> watch::Receiver<Option<Vec<String>>> {
-        self.search.places()
+    fn addresses(&self) -> watch::Receiver<Option<Vec<String>>> {
+        self.search.addresses()
     }
 
-    /// A cluster may be where nobody has looked.
-    fn expects(&self) -> Option<u16> {
-        self.expects.filter(|_| !self.search.has_surplus())
+    /// Returns `None` if the address list was truncated: a cluster may already exist at an omitted
+    /// address, so this node must not form another.
+    fn expected_cores(&self) -> Option<u16> {
+        self.bootstrap_expect
+            .filter(|_| !self.search.is_truncated())
     }
 
-    fn remembers(&self) -> bool {
-        self.search.remembers()
+    fn stores_claims(&self) -> bool {
+        self.search.has_durable_claims()
     }
 
     fn claim(&self, cluster: ClusterId) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let claimed = self.search.claim(cluster.to_string()).await;
-            claimed.map_err(|fault| match fault.hint {
-                Some(hint) => format!("{}; {hint}", fault.what),
-                None => fault.what,
+            let result = self.search.claim_cluster(cluster.to_string()).await;
+            result.map_err(|error| match error.hint {
+                Some(hint) => format!("{}; {hint}", error.message),
+                None => error.message,
             })
         }
         .boxed()
     }
 }
 
-fn strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn Strategy>> {
-    let own = || {
+fn build_strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn Strategy>> {
+    let local_core = || {
         let is_core = config.node.roles != Roles::Replicant;
-        is_core.then(|| Own {
+        is_core.then(|| LocalCore {
             name: config.node.name.clone(),
             address: config.transport.advertise.to_string(),
         })
     };
     Some(match &config.cluster.discovery {
         quorate_conf::Discovery::Manual => return None,
-        quorate_conf::Discovery::Static { seeds } => {
-            Arc::new(Fixed::new(seeds.iter().map(CoreAddress::dial).collect()))
-        }
+        quorate_conf::Discovery::Static { seeds } => Arc::new(StaticSeeds::new(
+            seeds.iter().map(CoreAddress::dial_address).collect(),
+        )),
         quorate_conf::Discovery::Dns(dns) => Arc::new(Dns::new(DnsConfig {
             name: dns.name.clone(),
             record_type: match dns.record_type {
@@ -217,29 +232,32 @@ fn strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn Strat
                 ports: mcast.ports.clone(),
                 interface: mcast.interface,
                 ttl: u32::from(mcast.ttl),
-                loops: mcast.loops,
-                // There is one: the configuration was checked.
-                secret: cookie?.secret_for(b"quorate multicast discovery v1"),
+                loopback: mcast.loopback,
+                // Configuration validation guarantees a cookie for multicast discovery.
+                secret: cookie?.derive_secret(b"quorate multicast discovery v1"),
             };
-            Arc::new(Mcast::new(config, own()))
+            Arc::new(Mcast::new(config, local_core()))
         }
         quorate_conf::Discovery::Etcd(etcd) => {
-            let password = etcd.password.as_ref().map(|it| it.reveal().to_owned());
+            let password = etcd
+                .password
+                .as_ref()
+                .map(|password| password.reveal().to_owned());
             let etcd_config = EtcdConfig {
-                servers: etcd.servers.iter().map(server).collect(),
+                servers: etcd.servers.iter().map(to_server).collect(),
                 prefix: etcd.prefix.clone(),
                 cluster_name: config.cluster.name.to_string(),
                 node_ttl: etcd.node_ttl.get(),
-                user: etcd.user.clone().zip(password),
-                files: Files {
+                credentials: etcd.user.clone().zip(password),
+                tls_files: ClientTlsFiles {
                     ca: etcd.ca.clone(),
-                    own: etcd.cert.clone().zip(etcd.key.clone()),
+                    identity: etcd.cert.clone().zip(etcd.key.clone()),
                 },
             };
-            Arc::new(Etcd::new(etcd_config, own()))
+            Arc::new(Etcd::new(etcd_config, local_core()))
         }
         quorate_conf::Discovery::K8s(k8s) => Arc::new(K8s::new(K8sConfig {
-            apiserver: server(&k8s.apiserver),
+            apiserver: to_server(&k8s.apiserver),
             service_name: k8s.service_name.clone(),
             namespace: k8s.namespace.clone(),
             address_type: match k8s.address_type {
@@ -248,17 +266,17 @@ fn strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn Strat
                 PodAddress::Hostname => AddressType::Hostname,
             },
             suffix: k8s.suffix.clone(),
-            port: config.transport.advertise.port(),
-            files: Files {
+            default_port: config.transport.advertise.port(),
+            tls_files: ClientTlsFiles {
                 ca: k8s.apiserver.is_tls.then(|| k8s.ca.clone()),
-                own: None,
+                identity: None,
             },
             token: Some(k8s.token.clone()),
         })),
     })
 }
 
-fn server(url: &ServerUrl) -> Server {
+fn to_server(url: &ServerUrl) -> Server {
     Server {
         is_tls: url.is_tls,
         host: url.address.host().to_owned(),

@@ -1,23 +1,28 @@
-//! The command line of Quorate, and the process that it starts.
+//! The `quorate` binary: its command line, and the assembly of a running node.
 //!
-//! `node start` and `dev` run nodes; every other command asks a node that runs,
-//! through its admin API.
+//! `quorate node start` (`start`) runs one node, and `quorate dev` (`dev`) runs a local cluster.
+//! Most other commands (`cli`) call the admin API of a running node.
+//!
+//! - `config`, `data_dir`, `logging`, `pki`, `platform`, `process`, `mutant`: process setup.
+//! - `discovery`, `mqtt`: run core discovery and the MQTT broker.
+//! - `core_admin`, `replicant_admin`, `clients`: implement the admin API.
+//! - `status`, `metrics`, `problems`: convert internal state and errors to admin API types.
 
 pub mod cli;
 mod clients;
 mod config;
-mod control;
+mod core_admin;
 mod data_dir;
 mod dev;
 mod discovery;
 mod logging;
-mod machine;
 mod metrics;
 mod mqtt;
+mod mutant;
 mod pki;
-mod planted;
+mod platform;
 mod problems;
 mod process;
-mod replicant_control;
+mod replicant_admin;
 mod start;
 mod status;

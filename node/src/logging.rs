@@ -1,4 +1,4 @@
-//! The log of this process: to stderr, as the configuration wants it.
+//! Sets up the process-wide `tracing` subscriber, which logs to stderr as text or JSON.
 
 use std::error::Error;
 use std::io::{self, IsTerminal};
@@ -10,16 +10,15 @@ use tracing_subscriber::filter::ParseError;
 
 #[derive(Debug, Error)]
 pub(crate) enum LoggingError {
-    #[error("log.level: {0}")]
+    #[error("invalid log.level: {0}")]
     Filter(#[from] ParseError),
-    #[error("this process has a log already")]
+    #[error("logging is already initialised")]
     AlreadySet(#[source] Box<dyn Error + Send + Sync>),
 }
 
-/// Libraries whose log is for those who develop them, and how much of it is not.
-/// openraft calls a peer that is away an error, many times a second; what a
-/// user has to know of it is said by the core.
-const CHATTY: [(&str, &str); 5] = [
+/// Default levels for verbose dependencies. openraft logs an unreachable peer as an error many
+/// times a second; the core logs what operators need to know about that itself.
+const LIBRARY_LEVELS: [(&str, &str); 5] = [
     ("openraft", "off"),
     ("quinn", "warn"),
     ("quinn_proto", "warn"),
@@ -27,80 +26,80 @@ const CHATTY: [(&str, &str); 5] = [
     ("sled", "warn"),
 ];
 
-/// Once a process.
+/// Installs the global subscriber. Fails if called more than once.
 pub(crate) fn init(config: &LogConfig) -> Result<(), LoggingError> {
     let filter = EnvFilter::try_new(directives(&config.level))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
-        // It would be told on stderr that nothing can be written there, and the node would end.
+        // Otherwise a failed write to stderr is reported on stderr, which would panic.
         .log_internal_errors(false);
-    let set = match config.format {
-        LogFormat::Text => builder.with_ansi(is_coloured()).try_init(),
+    let result = match config.format {
+        LogFormat::Text => builder.with_ansi(use_color()).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
     };
-    set.map_err(LoggingError::AlreadySet)
+    result.map_err(LoggingError::AlreadySet)
 }
 
-/// A level below `info`, or a directive for a library, is somebody who wants
-/// to see it all.
+/// Builds the filter directives. `LIBRARY_LEVELS` apply only when the default level is `info`, and
+/// explicit directives override them.
 fn directives(level: &LogFilter) -> String {
-    let given = level.as_str();
+    let configured = level.as_str();
     let is_info = |directive: &str| directive.eq_ignore_ascii_case("info");
-    if !given.split(',').any(is_info) {
-        return given.to_owned();
+    if !configured.split(',').any(is_info) {
+        return configured.to_owned();
     }
-    let quiet = CHATTY
+    let library_defaults = LIBRARY_LEVELS
         .iter()
         .map(|(library, level)| format!("{library}={level},"));
-    // Of two directives for one target the later wins.
-    quiet.chain([given.to_owned()]).collect()
+    // If two directives name the same target, the later one wins.
+    library_defaults.chain([configured.to_owned()]).collect()
 }
 
-fn is_coloured() -> bool {
-    let is_wanted = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    is_wanted && io::stderr().is_terminal()
+fn use_color() -> bool {
+    let is_allowed = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    is_allowed && io::stderr().is_terminal()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn directives_of(level: &str) -> String {
+    fn directives_for(level: &str) -> String {
         directives(&LogFilter::new(level).unwrap())
     }
 
     #[test]
-    fn libraries_are_quiet_only_where_nobody_asked() {
-        let quiet = "openraft=off,quinn=warn,quinn_proto=warn,rustls=warn,sled=warn,";
+    fn library_defaults_apply_only_at_info_level() {
+        let library_defaults = "openraft=off,quinn=warn,quinn_proto=warn,rustls=warn,sled=warn,";
         for level in ["info", "INFO", "info,openraft=debug"] {
-            assert_eq!(directives_of(level), format!("{quiet}{level}"));
+            assert_eq!(directives_for(level), format!("{library_defaults}{level}"));
         }
         for level in ["off", "error", "debug", "quorate_core=info"] {
-            assert_eq!(directives_of(level), level);
+            assert_eq!(directives_for(level), level);
         }
     }
 
     #[test]
-    fn what_conf_lets_through_tracing_understands() {
+    fn valid_config_levels_parse_as_filters() {
         for level in [
             "info",
             "OFF",
             "warn,quorate_core::raft::group=trace",
             "quorate-x=debug",
         ] {
-            assert!(EnvFilter::try_new(directives_of(level)).is_ok(), "{level}");
+            assert!(EnvFilter::try_new(directives_for(level)).is_ok(), "{level}");
         }
     }
 
     #[test]
-    fn once_a_process() {
+    fn second_init_fails() {
         let config = LogConfig {
             level: LogFilter::new("off").unwrap(),
             format: LogFormat::Json,
         };
         init(&config).unwrap();
-        let again = init(&config).unwrap_err();
-        assert!(matches!(again, LoggingError::AlreadySet(_)), "{again}");
+        let error = init(&config).unwrap_err();
+        assert!(matches!(error, LoggingError::AlreadySet(_)), "{error}");
     }
 }

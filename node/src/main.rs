@@ -1,4 +1,4 @@
-//! The binary `quorate`.
+//! Entry point of the `quorate` binary.
 
 use std::process::ExitCode;
 

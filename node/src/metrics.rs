@@ -1,4 +1,4 @@
-//! What a node tells Prometheus.
+//! Declares the Prometheus metrics of a node and collects their current values.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -12,77 +12,78 @@ use quorate_model::message_log::FullDisk;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant};
 
-/// Of what this node has: without a core or a broker, their metrics are not there.
-pub(crate) fn of_node(node: &CoreNode, broker: Option<&BrokerMetrics>) -> Vec<Metric> {
-    let mut metrics = vec![build_info(), refusals(node.refusals())];
+/// Collects the metrics of a core. Raft and broker metrics are omitted while those components are
+/// not running.
+pub(crate) fn core_node_metrics(node: &CoreNode, broker: Option<&BrokerMetrics>) -> Vec<Metric> {
+    let mut metrics = vec![build_info(), peer_rejections(node.refusal_count())];
     if let Some(core) = node.core() {
-        metrics.extend(of_core(&core.metrics()));
+        metrics.extend(raft_metrics(&core.metrics()));
         core.read_stale(|state| {
-            metrics.extend(of_view(state.view()));
+            metrics.extend(cluster_metrics(state.view()));
             metrics.push(Metric::new(
                 "quorate_persistent_sessions",
-                "Sessions of the cluster that outlive their connections.",
+                "Number of persistent sessions in the cluster.",
                 state.session_count() as u64,
             ));
         });
-        metrics.extend(of_log(&node.held_messages()));
+        metrics.extend(message_log_metrics(&node.message_log_usage()));
         metrics.push(Metric::new(
             "quorate_message_log_dropped_total",
-            "Messages that this core, while it led, has had sessions lose: too much waited for \
-             clients that were away.",
+            "Total messages that this core, as leader, dropped from the backlogs of offline \
+             persistent sessions because a limit was exceeded.",
             node.dropped_messages(),
         ));
     }
     if let Some(broker) = broker {
-        metrics.extend(of_broker(broker));
+        metrics.extend(broker_metrics(broker));
     }
     metrics
 }
 
-/// Of a replicant and its broker.
-pub(crate) fn of_replicant(node: &Replicant, broker: Option<&BrokerMetrics>) -> Vec<Metric> {
-    let is_ready = *node.watch_standing().borrow() == Readiness::Ready;
+/// Collects the metrics of a replicant, and of its broker if that is running.
+pub(crate) fn replicant_metrics(node: &Replicant, broker: Option<&BrokerMetrics>) -> Vec<Metric> {
+    let is_ready = *node.watch_readiness().borrow() == Readiness::Ready;
     let mut metrics = vec![
         build_info(),
-        refusals(node.refusals()),
+        peer_rejections(node.refusals()),
         Metric::new(
             "quorate_replicant_ready",
-            "Whether this node may serve clients: 0 or 1.",
+            "Whether this replicant is ready to serve clients (1) or not (0).",
             u64::from(is_ready),
         ),
         Metric::new(
             "quorate_replicant_applied_revision",
-            "The last entry that this node's view holds.",
+            "Last revision applied by this replicant.",
             node.report().applied,
         ),
         Metric::new(
             "quorate_replicant_lag_entries",
-            "Entries that this node is behind the core that it follows.",
+            "Number of entries by which this replicant lags its upstream core.",
             node.lag(),
         ),
         Metric::new(
             "quorate_replicant_snapshots_total",
-            "How often this node has begun with a snapshot.",
+            "Total snapshots of the cluster state installed by this replicant.",
             node.snapshots(),
         ),
         Metric::new(
             "quorate_replicant_divergences_total",
-            "How often this node had something else than its core, and began anew.",
-            node.misfits(),
+            "Total times this replicant diverged from its core and recovered from a snapshot.",
+            node.divergences(),
         ),
     ];
-    let followed = node.followed().map(|(core, _)| core);
+    let upstream = node.upstream().map(|(core, _)| core);
     node.view(|view| {
         let cores = view.members().filter(|member| member.roles.is_core());
         metrics.push(Metric::labelled(
             "quorate_replicant_upstream",
-            "Whether this node follows that core: 0 or 1.",
+            "Whether the core is this replicant's upstream (1) or not (0).",
             "core",
-            cores.map(|core| (core.name.to_string(), u64::from(followed == Some(core.id)))),
+            cores.map(|core| (core.name.to_string(), u64::from(upstream == Some(core.id)))),
         ));
-        metrics.extend(of_view(view));
+        metrics.extend(cluster_metrics(view));
     });
-    metrics.extend(broker.into_iter().flat_map(of_broker));
+    metrics.extend(broker.into_iter().flat_map(broker_metrics));
     metrics
 }
 
@@ -90,187 +91,190 @@ fn build_info() -> Metric {
     let version = [(env!("CARGO_PKG_VERSION"), 1)];
     Metric::labelled(
         "quorate_build_info",
-        "The version that runs; always 1.",
+        "Always 1, labelled with the running Quorate version.",
         "version",
         version,
     )
 }
 
-fn refusals(count: u64) -> Metric {
+fn peer_rejections(count: u64) -> Metric {
     Metric::new(
         "quorate_peer_rejections_total",
-        "Connections and requests of other nodes that were refused.",
+        "Total connections and requests from other nodes that were rejected.",
         count,
     )
 }
 
-fn of_core(core: &CoreMetrics) -> [Metric; 8] {
-    let has_leader = core.leader.is_some() && !core.has_lost_majority();
+fn raft_metrics(core: &CoreMetrics) -> [Metric; 8] {
+    let has_leader = core.leader.is_some() && !core.has_lost_quorum();
     let proposals = &core.proposals;
     [
-        Metric::new("quorate_raft_term", "The term of this core.", core.term),
+        Metric::new("quorate_raft_term", "Current Raft term.", core.term),
         Metric::new(
             "quorate_raft_is_leader",
-            "Whether this core leads: 0 or 1.",
+            "Whether this core is the Raft leader (1) or not (0).",
             u64::from(core.role == Role::Leader),
         ),
         Metric::new(
             "quorate_raft_has_leader",
-            "Whether this core knows of a leader that can decide: 0 or 1.",
+            "Whether this core knows a leader that has a quorum (1) or not (0).",
             u64::from(has_leader),
         ),
         Metric::new(
             "quorate_raft_voters",
-            "Cores that have a vote.",
+            "Number of voting cores.",
             core.voters.len() as u64,
         ),
         Metric::new(
             "quorate_raft_last_log_revision",
-            "The last entry that this core has written.",
+            "Index of the last entry in this core's Raft log.",
             core.last_log.map_or(0, Revision::get),
         ),
         Metric::new(
             "quorate_raft_applied_revision",
-            "The last entry that this core has applied.",
+            "Index of the last Raft entry applied by this core.",
             core.applied.map_or(0, Revision::get),
         ),
         Metric::new(
             "quorate_raft_proposals_pending",
-            "Commands of this node that no entry has yet.",
+            "Number of commands waiting in this node's proposer.",
             proposals.waiting_commands,
         ),
         Metric::new(
             "quorate_raft_proposal_retries_total",
-            "Requests of this node that were sent to a leader again.",
+            "Total proposal requests that this node resent to a leader.",
             proposals.retries,
         ),
     ]
 }
 
-fn of_log(held: &[(Range<Offset>, u64)]) -> [Metric; 2] {
+/// `stored` holds the stored offset range and the size in bytes of each shard.
+fn message_log_metrics(stored: &[(Range<Offset>, u64)]) -> [Metric; 2] {
     let by_shard = |value: fn(&(Range<Offset>, u64)) -> u64| {
-        let shards = held.iter().enumerate();
-        shards.map(move |(number, held)| (number.to_string(), value(held)))
+        let shards = stored.iter().enumerate();
+        shards.map(move |(index, shard)| (index.to_string(), value(shard)))
     };
     [
         Metric::labelled(
             "quorate_message_log_messages",
-            "Messages that this core keeps for sessions that are not past them.",
+            "Number of messages that this core's message log stores for persistent sessions.",
             "shard",
-            by_shard(|(held, _)| held.end.get() - held.start.get()),
+            by_shard(|(offsets, _)| offsets.end.get() - offsets.start.get()),
         ),
         Metric::labelled(
             "quorate_message_log_size_bytes",
-            "What they take on this core's disk, about.",
+            "Approximate size of the message log on this core's disk, in bytes.",
             "shard",
             by_shard(|(_, bytes)| *bytes),
         ),
     ]
 }
 
-fn of_view(view: &ClusterView) -> [Metric; 4] {
+fn cluster_metrics(view: &ClusterView) -> [Metric; 4] {
     [
         Metric::new(
             "quorate_message_log_disk_full",
-            "Whether messages for persistent sessions are refused: some core's disk is nearly full.",
-            u64::from(FullDisk::is_any(view)),
+            "Whether messages for persistent sessions are rejected because a core's disk is \
+             nearly full (1) or not (0).",
+            u64::from(FullDisk::is_any_active(view)),
         ),
         Metric::new(
             "quorate_cluster_routes",
-            "Filters of the cluster, once for each node that has subscribers.",
+            "Number of routes in the cluster, one per topic filter and subscribed node.",
             view.route_count() as u64,
         ),
         Metric::new(
             "quorate_retained_messages",
-            "Retained messages of the cluster.",
+            "Number of retained messages in the cluster.",
             view.retained_count() as u64,
         ),
         Metric::new(
             "quorate_retained_bytes",
-            "Bytes that retained messages count for, towards mqtt.max_retained_bytes.",
+            "Size of the retained messages counted towards mqtt.max_retained_bytes, in bytes.",
             view.retained_bytes(),
         ),
     ]
 }
 
-fn of_broker(broker: &BrokerMetrics) -> [Metric; 14] {
-    let now = |gauge: &AtomicUsize| gauge.load(Ordering::Relaxed) as u64;
-    let total = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+fn broker_metrics(broker: &BrokerMetrics) -> [Metric; 14] {
+    let load_gauge = |gauge: &AtomicUsize| gauge.load(Ordering::Relaxed) as u64;
+    let load_counter = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     [
         Metric::new(
             "quorate_connections",
-            "Open connections of this node's listeners.",
-            now(&broker.connections),
+            "Number of open connections on this node's MQTT listeners.",
+            load_gauge(&broker.connections),
         ),
         Metric::new(
             "quorate_clients",
-            "Connected clients of this node.",
-            now(&broker.clients),
+            "Number of MQTT clients connected to this node.",
+            load_gauge(&broker.clients),
         ),
         Metric::new(
             "quorate_sessions",
-            "Sessions of this node, with and without a connection.",
-            now(&broker.sessions),
+            "Number of sessions on this node, connected or offline.",
+            load_gauge(&broker.sessions),
         ),
         Metric::new(
             "quorate_messages_published_total",
-            "Messages that clients of this node have published.",
-            total(&broker.published),
+            "Total messages published by clients of this node.",
+            load_counter(&broker.published),
         ),
         Metric::new(
             "quorate_messages_delivered_total",
-            "Messages that were handed to sessions of this node.",
-            total(&broker.delivered),
+            "Total messages delivered to sessions on this node.",
+            load_counter(&broker.delivered),
         ),
         Metric::labelled(
             "quorate_messages_dropped_total",
-            "Messages that a session of this node was to get and did not.",
+            "Total messages dropped instead of delivered to a session on this node, by reason.",
             "reason",
             [
-                ("queue_full", total(&broker.dropped_queue_full)),
-                ("expired", total(&broker.dropped_expired)),
-                ("too_large", total(&broker.dropped_too_large)),
+                ("queue_full", load_counter(&broker.dropped_queue_full)),
+                ("expired", load_counter(&broker.dropped_expired)),
+                ("too_large", load_counter(&broker.dropped_too_large)),
             ],
         ),
         Metric::new(
             "quorate_messages_retain_failed_total",
-            "Messages that were handed out and could not be kept for later subscribers.",
-            total(&broker.not_retained),
+            "Total messages that were delivered but could not be stored as retained messages.",
+            load_counter(&broker.not_retained),
         ),
         Metric::new(
             "quorate_messages_forwarded_total",
-            "Copies of messages that went to other nodes.",
-            total(&broker.forwarded),
+            "Total messages forwarded to other nodes, counted once per destination node.",
+            load_counter(&broker.forwarded),
         ),
         Metric::new(
             "quorate_peer_messages_received_total",
-            "Messages that came from other nodes.",
-            total(&broker.received),
+            "Total messages received from other nodes.",
+            load_counter(&broker.received),
         ),
         Metric::new(
             "quorate_messages_forward_dropped_total",
-            "Messages of QoS 0 that were dropped, because too much waited for a node already.",
-            total(&broker.not_forwarded),
+            "Total QoS 0 messages dropped because the destination node was stalled or backlogged.",
+            load_counter(&broker.not_forwarded),
         ),
         Metric::new(
             "quorate_relayed_peers",
-            "Other nodes that are reached only by way of a core.",
-            now(&broker.detours),
+            "Number of peers that are reachable only by relaying through a core.",
+            load_gauge(&broker.relayed_peers),
         ),
         Metric::new(
             "quorate_visibility_timeouts_total",
-            "Times that clients were answered before all nodes knew what they may rely on.",
-            total(&broker.answered_early),
+            "Total changes acknowledged to clients after the wait for all nodes to apply them \
+             timed out.",
+            load_counter(&broker.visibility_timeouts),
         ),
         Metric::new(
             "quorate_peer_invalid_frames_total",
-            "What other nodes sent against the rules.",
-            total(&broker.refused_frames),
+            "Total invalid frames received from other nodes.",
+            load_counter(&broker.rejected_frames),
         ),
         Metric::new(
             "quorate_authentication_failures_total",
-            "Clients that did not show who they are.",
-            total(&broker.unauthenticated),
+            "Total client connection attempts that failed authentication.",
+            load_counter(&broker.unauthenticated),
         ),
     ]
 }

@@ -1,5 +1,5 @@
-//! Certificates of the operator's own authority, from the files that the
-//! configuration names.
+//! Loads node certificates issued by an external CA from the PEM files named by `transport.cert`,
+//! `transport.key` and `transport.ca`.
 
 use std::path::Path;
 
@@ -9,51 +9,58 @@ use quorate_transport::{Credentials, CredentialsError, UntrustedReason};
 use rustls_pki_types::pem::{Error as PemError, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Why the files are of no use.
+/// Why the configured certificate files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PkiError {
     #[error("{key} ({path}): {cause}")]
     File {
+        /// The configuration key that names the file.
         key: &'static str,
         path: String,
         cause: PemError,
     },
     #[error("transport.cert, transport.key and transport.ca: {0}")]
     Credentials(#[from] CredentialsError),
-    #[error("transport.cert ({path}) is of no use under transport.ca: {why}")]
-    Distrusted { path: String, why: UntrustedReason },
+    #[error("transport.cert ({path}) failed verification against transport.ca: {reason}")]
+    Untrusted {
+        path: String,
+        reason: UntrustedReason,
+    },
 }
 
 pub(crate) fn load(pki: &Pki) -> Result<Credentials, PkiError> {
     let key = PrivateKeyDer::from_pem_file(&pki.key);
     let key = key.map_err(|cause| file_error("transport.key", &pki.key, cause))?;
-    let chain = certificates("transport.cert", &pki.cert)?;
-    let mut trusted = certificates("transport.ca", &pki.ca)?;
+    let chain = read_certificates("transport.cert", &pki.cert)?;
+    let mut trusted_cas = read_certificates("transport.ca", &pki.ca)?;
     let now = SystemClock.now();
-    // Whoever joins is shown one authority: the one that has signed. While a CA
-    // replaces another, both are in the file, in whatever order.
-    let has_signed = |authority: &CertificateDer<'static>| {
-        let alone = Credentials::new(chain.clone(), key.clone_key(), vec![authority.clone()]);
-        alone.is_ok_and(|alone| alone.check_own(now).is_ok())
+    // Joining nodes are shown only one CA, which must be this node's issuer, so sort it first.
+    // During a CA rotation the file contains both CAs, in any order.
+    let is_issuer = |ca: &CertificateDer<'static>| {
+        let candidate = Credentials::new(chain.clone(), key.clone_key(), vec![ca.clone()]);
+        candidate.is_ok_and(|candidate| candidate.verify_own_chain(now).is_ok())
     };
-    trusted.sort_by_key(|authority| !has_signed(authority));
-    let credentials = Credentials::new(chain, key, trusted)?;
-    let checked = credentials.check_own(now);
-    checked.map_err(|why| PkiError::Distrusted {
+    trusted_cas.sort_by_key(|ca| !is_issuer(ca));
+    let credentials = Credentials::new(chain, key, trusted_cas)?;
+    let verified = credentials.verify_own_chain(now);
+    verified.map_err(|reason| PkiError::Untrusted {
         path: pki.cert.display().to_string(),
-        why,
+        reason,
     })?;
     Ok(credentials)
 }
 
-fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, PkiError> {
-    let failed = |cause| file_error(key, path, cause);
-    let found = CertificateDer::pem_file_iter(path).map_err(failed)?;
-    let found: Vec<_> = found.collect::<Result<_, _>>().map_err(failed)?;
-    if found.is_empty() {
-        return Err(failed(PemError::NoItemsFound));
+fn read_certificates(
+    key: &'static str,
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, PkiError> {
+    let to_error = |cause| file_error(key, path, cause);
+    let certificates = CertificateDer::pem_file_iter(path).map_err(to_error)?;
+    let certificates: Vec<_> = certificates.collect::<Result<_, _>>().map_err(to_error)?;
+    if certificates.is_empty() {
+        return Err(to_error(PemError::NoItemsFound));
     }
-    Ok(found)
+    Ok(certificates)
 }
 
 fn file_error(key: &'static str, path: &Path, cause: PemError) -> PkiError {

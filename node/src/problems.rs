@@ -1,4 +1,5 @@
-//! What went wrong, in the words and with the exit code that users get.
+//! Converts internal errors into the `Problem`s that operators see, adding a hint and a `Code`,
+//! which determines the HTTP status and exit code.
 
 use quorate_admin::api::{Code, Problem};
 use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, QueryError};
@@ -14,275 +15,291 @@ use quorate_transport::{CredentialsError, JoinConnectionError};
 use crate::data_dir::DataDirError;
 use crate::pki::PkiError;
 
-const NEW_TOKEN: &str =
-    "make a new one on a core of that cluster: quorate token create --role core";
-const URI_NAME: &str =
-    "the certificate needs the URI name quorate://pki/ROLES/NAME@HOST of this node";
-const THEIR_FILES: &str = "give this node files of that cluster's authority in transport.cert, \
-     transport.key and transport.ca, or none if the cluster has none, and restart it";
-const VALID_CERTIFICATE: &str = "give this node a transport.cert that is valid now and of an \
-     authority in that core's transport.ca, and restart it";
-const EMPTY_DIR: &str = "start that node, and it forms the cluster; if it is gone for good, stop this \
-     one, remove its data directory, which holds nothing yet, and start it again";
-const STATUS: &str = "see which nodes answer: quorate cluster status";
+const NEW_TOKEN_HINT: &str =
+    "create a new token on a core of that cluster: quorate token create --role core";
+const URI_SAN_HINT: &str = "the certificate needs this node's URI SAN, \
+    quorate://pki/ROLES/NAME@HOST; see docs/guides/certificates.md";
+const MATCHING_CA_HINT: &str = "set transport.cert, transport.key and transport.ca to files \
+    from that cluster's external CA, or unset them if it has none, then restart this node; \
+    see docs/guides/certificates.md";
+const VALID_CERTIFICATE_HINT: &str = "set transport.cert to a currently valid certificate \
+    issued by a CA in that core's transport.ca, then restart this node";
+/// For a node that has promised, during bootstrap, to join the cluster that another node founds.
+const PROMISED_HINT: &str = "start that node so that it forms the cluster; if it is permanently \
+    lost, stop this node, delete its data directory (it holds no data yet) and start it again";
+const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
 
-pub(crate) fn of_work(error: &OperationError) -> Problem {
+pub(crate) fn from_operation_error(error: &OperationError) -> Problem {
     match error {
-        OperationError::Join(error) => of_join(error),
-        OperationError::Leave(error) => of_leave(error),
+        OperationError::Join(error) => from_join_error(error),
+        OperationError::Leave(error) => from_leave_error(error),
     }
 }
 
-pub(crate) fn of_join(error: &JoinError) -> Problem {
-    let told = |code| Problem::new(code, error.to_string());
+pub(crate) fn from_join_error(error: &JoinError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
     match error {
-        JoinError::NotACore => told(Code::Configuration)
-            .with_hint("configure cluster.discovery_strategy, and the replicant finds its cores"),
-        JoinError::Busy => told(Code::TryAgain).with_hint("watch it: quorate cluster status"),
+        JoinError::NotACore => problem(Code::Configuration)
+            .with_hint("set cluster.discovery_strategy; see docs/guides/discovery.md"),
+        JoinError::Busy => {
+            problem(Code::TryAgain).with_hint("check progress: quorate cluster status")
+        }
         JoinError::InCluster { .. } => {
-            told(Code::NotAllowed).with_hint("leave it first: quorate node leave")
+            problem(Code::NotAllowed).with_hint("leave that cluster first: quorate node leave")
         }
         JoinError::HasData { .. } => {
-            told(Code::NotAllowed).with_hint("to give it up, add --wipe to the command")
+            problem(Code::NotAllowed).with_hint("add --wipe to discard this node's data")
         }
-        JoinError::Asking(error) => of_asking(error),
-        JoinError::GivenUp => told(Code::TryAgain).with_hint(STATUS),
-        JoinError::Removed => told(Code::NotAllowed).with_hint("join again: quorate node join"),
-        JoinError::Node(_) => told(Code::Internal),
-        JoinError::Stopping => told(Code::TryAgain),
+        JoinError::Admission(error) => from_admission_error(error),
+        JoinError::Cancelled => problem(Code::TryAgain).with_hint(STATUS_HINT),
+        JoinError::Removed => problem(Code::NotAllowed).with_hint("join again: quorate node join"),
+        JoinError::Node(_) => problem(Code::Internal),
+        JoinError::Stopping => problem(Code::TryAgain),
     }
 }
 
-pub(crate) fn of_asking(error: &AdmissionError) -> Problem {
-    let told = |code| Problem::new(code, error.to_string());
+pub(crate) fn from_admission_error(error: &AdmissionError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
     match error {
-        AdmissionError::NoProof => told(Code::Usage)
-            .with_hint("make a token on a core of that cluster: quorate token create --role core"),
-        AdmissionError::Token(_) => told(Code::Usage).with_hint(NEW_TOKEN),
-        AdmissionError::Visit { error: visit, .. } => of_visit(told(code_of_visit(visit)), visit),
-        AdmissionError::Refused { refusal, .. } => of_admission(error, refusal),
-        AdmissionError::Unanswered { .. } => told(Code::TryAgain).with_hint(STATUS),
-        AdmissionError::NoCookieBack { .. } => told(Code::NotAllowed)
-            .with_hint("check the address: whoever answers is not of your cluster"),
-        AdmissionError::Unusable { .. } => {
-            told(Code::Unavailable).with_hint("run the same version on both nodes")
+        AdmissionError::NoProof => problem(Code::Usage).with_hint(
+            "create a token on a core of that cluster: quorate token create --role core",
+        ),
+        AdmissionError::Token(_) => problem(Code::Usage).with_hint(NEW_TOKEN_HINT),
+        AdmissionError::Connection { error: cause, .. } => {
+            with_join_connection_hint(problem(join_connection_code(cause)), cause)
         }
-        AdmissionError::Itself { .. } => {
-            told(Code::Usage).with_hint("name a core of the cluster that this node is to join")
+        AdmissionError::Refused { refusal, .. } => from_admission_refusal(error, refusal),
+        AdmissionError::NoResponse { .. } => problem(Code::TryAgain).with_hint(STATUS_HINT),
+        AdmissionError::InvalidCookieProof { .. } => problem(Code::NotAllowed)
+            .with_hint("check the address: the responding node is not in your cluster"),
+        AdmissionError::InvalidResponse { .. } => {
+            problem(Code::Unavailable).with_hint("run the same version on both nodes")
         }
-        AdmissionError::TowardsReplicant { .. } => told(Code::NotAllowed)
-            .with_hint("replicants let nobody in; name a core of that cluster with --core"),
-        AdmissionError::OtherPki { .. } | AdmissionError::NoPki { .. } => {
-            told(Code::Configuration).with_hint(THEIR_FILES)
+        AdmissionError::SelfConnection { .. } => {
+            problem(Code::Usage).with_hint("specify a core of the cluster to join, not this node")
         }
-        AdmissionError::Key(_) => told(Code::Internal),
+        AdmissionError::NotACore { .. } => problem(Code::NotAllowed)
+            .with_hint("replicants cannot admit nodes; pass a core of that cluster to --core"),
+        AdmissionError::UntrustedCertificate { .. }
+        | AdmissionError::ExternalCertificateRequired { .. } => {
+            problem(Code::Configuration).with_hint(MATCHING_CA_HINT)
+        }
+        AdmissionError::Key(_) => problem(Code::Internal),
     }
 }
 
-const fn code_of_visit(error: &JoinConnectionError) -> Code {
+const fn join_connection_code(error: &JoinConnectionError) -> Code {
     match error {
-        JoinConnectionError::OtherAuthority { .. } => Code::NotAllowed,
+        JoinConnectionError::UnknownCa { .. } => Code::NotAllowed,
         JoinConnectionError::Timeout { .. } => Code::TryAgain,
-        JoinConnectionError::NobodyAnswers { .. }
-        | JoinConnectionError::NoNode(_)
+        JoinConnectionError::Unreachable { .. }
+        | JoinConnectionError::InvalidIdentity(_)
         | JoinConnectionError::Closed(_)
         | JoinConnectionError::Credentials(_)
         | JoinConnectionError::Endpoint(_) => Code::Unavailable,
     }
 }
 
-fn of_visit(problem: Problem, error: &JoinConnectionError) -> Problem {
+fn with_join_connection_hint(problem: Problem, error: &JoinConnectionError) -> Problem {
     match error {
-        JoinConnectionError::OtherAuthority { .. } => {
-            problem.with_hint("use a token of the cluster that this address belongs to")
+        JoinConnectionError::UnknownCa { .. } => {
+            problem.with_hint("use a token created by the cluster at this address")
         }
         _ => problem.with_hint(
-            "check that a core runs there and that its transport port (UDP) can be reached",
+            "check that a core is running there and that its transport port (UDP) is reachable",
         ),
     }
 }
 
-fn of_admission(error: &AdmissionError, refusal: &AdmissionRefusal) -> Problem {
-    let told = |code| Problem::new(code, error.to_string());
+fn from_admission_refusal(error: &AdmissionError, refusal: &AdmissionRefusal) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
     match refusal {
-        AdmissionRefusal::Token(_) | AdmissionRefusal::WrongProof => {
-            told(Code::NotAllowed).with_hint(NEW_TOKEN)
+        AdmissionRefusal::Token(_) | AdmissionRefusal::InvalidProof => {
+            problem(Code::NotAllowed).with_hint(NEW_TOKEN_HINT)
         }
-        AdmissionRefusal::WrongCookie => told(Code::NotAllowed)
+        AdmissionRefusal::WrongCookie => problem(Code::NotAllowed)
             .with_hint("use a token, or the same node.cookie and cluster.name on both nodes"),
         AdmissionRefusal::Rejected(Rejection::Join(JoinRefusal::NameTaken { name, .. })) => {
-            told(Code::NotAllowed).with_hint(format!(
-                "give this node another node.name, or, if the other one is gone for good: \
+            problem(Code::NotAllowed).with_hint(format!(
+                "choose a different node.name or, if the other node is permanently lost, run: \
                  quorate cluster force-leave {name}"
             ))
         }
-        AdmissionRefusal::Rejected(_) => told(Code::NotAllowed),
-        AdmissionRefusal::Distrusted { .. } => {
-            told(Code::Configuration).with_hint(VALID_CERTIFICATE)
+        AdmissionRefusal::Rejected(_) => problem(Code::NotAllowed),
+        AdmissionRefusal::UntrustedCertificate { .. } => {
+            problem(Code::Configuration).with_hint(VALID_CERTIFICATE_HINT)
         }
-        AdmissionRefusal::Undecided { .. } => told(Code::TryAgain).with_hint(STATUS),
-        AdmissionRefusal::InNoCluster => told(Code::NotAllowed)
-            .with_hint("they may find each other; or form a cluster there: quorate node init"),
+        AdmissionRefusal::Unavailable { .. } => problem(Code::TryAgain).with_hint(STATUS_HINT),
+        AdmissionRefusal::NotInCluster => problem(Code::NotAllowed)
+            .with_hint("wait for discovery, or create a cluster on that node: quorate node init"),
         AdmissionRefusal::Malformed { .. } | AdmissionRefusal::Protocol(_) => {
-            told(Code::Unavailable).with_hint("run the same version on both nodes")
+            problem(Code::Unavailable).with_hint("run the same version on both nodes")
         }
     }
 }
 
-pub(crate) fn of_leave(error: &LeaveError) -> Problem {
-    let told = |code| Problem::new(code, error.to_string());
+pub(crate) fn from_leave_error(error: &LeaveError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
     match error {
-        LeaveError::NotInCluster => told(Code::NotAllowed),
-        LeaveError::Busy => told(Code::TryAgain).with_hint("watch it: quorate cluster status"),
+        LeaveError::NotInCluster => problem(Code::NotAllowed),
+        LeaveError::Busy => {
+            problem(Code::TryAgain).with_hint("check progress: quorate cluster status")
+        }
         LeaveError::NotAllowed(detail) => {
-            told(Code::NotAllowed).with_hint(of_refused_leave(detail))
+            problem(Code::NotAllowed).with_hint(leave_refusal_hint(detail))
         }
-        LeaveError::UnknownNode(_) => told(Code::Usage).with_hint(STATUS),
-        LeaveError::Undecided(_) | LeaveError::NotThrough => told(Code::TryAgain).with_hint(STATUS),
-        LeaveError::Node(_) => told(Code::Internal),
+        LeaveError::UnknownNode(_) => problem(Code::Usage).with_hint(STATUS_HINT),
+        LeaveError::Unavailable(_) | LeaveError::StillInProgress => {
+            problem(Code::TryAgain).with_hint(STATUS_HINT)
+        }
+        LeaveError::Node(_) => problem(Code::Internal),
     }
 }
 
-/// The leader sends its refusal in words.
-fn of_refused_leave(detail: &str) -> &'static str {
-    let is = |refusal: LeaveRefusal| refusal.to_string() == detail;
-    if is(LeaveRefusal::LastCore) {
-        "join another core first; or, to give the cluster up, stop this node and remove its \
+/// The leader sends its refusal as a string, so it is identified by comparing messages.
+fn leave_refusal_hint(detail: &str) -> &'static str {
+    let matches_refusal = |refusal: LeaveRefusal| refusal.to_string() == detail;
+    if matches_refusal(LeaveRefusal::LastCore) {
+        "join another core first or, to delete the cluster, stop this node and remove its \
          data directory"
-    } else if is(LeaveRefusal::StillAlive) {
-        "on that node: quorate node leave; or, if it is a replicant, stop it and ask again"
+    } else if matches_refusal(LeaveRefusal::StillAlive) {
+        "run `quorate node leave` on that node or, if it is a replicant, stop it and retry"
     } else {
-        STATUS
+        STATUS_HINT
     }
 }
 
-pub(crate) fn no_discovery() -> Problem {
-    let what = "this node looks for no cores: cluster.discovery_strategy is \"manual\"";
-    Problem::new(Code::Configuration, what)
-        .with_hint("set cluster.discovery_strategy to another one, and restart the node")
+pub(crate) fn discovery_not_configured() -> Problem {
+    let message = "discovery is not configured: cluster.discovery_strategy is \"manual\"";
+    Problem::new(Code::Configuration, message)
+        .with_hint("change cluster.discovery_strategy and restart; see docs/guides/discovery.md")
 }
 
-pub(crate) fn of_init(error: &InitError) -> Problem {
-    let told = |code| Problem::new(code, error.to_string());
+pub(crate) fn from_init_error(error: &InitError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
     match error {
-        InitError::InCluster { .. } => told(Code::NotAllowed).with_hint(STATUS),
-        InitError::Joining | InitError::Stopping => told(Code::TryAgain),
-        InitError::Claimed(_) => told(Code::NotAllowed),
-        InitError::Promised { .. } => told(Code::NotAllowed).with_hint(EMPTY_DIR),
-        InitError::Node(_) => told(Code::Internal),
+        InitError::InCluster { .. } => problem(Code::NotAllowed).with_hint(STATUS_HINT),
+        InitError::Joining | InitError::Stopping => problem(Code::TryAgain),
+        InitError::ClaimFailed(_) => problem(Code::NotAllowed),
+        InitError::Promised { .. } => problem(Code::NotAllowed).with_hint(PROMISED_HINT),
+        InitError::Node(_) => problem(Code::Internal),
     }
 }
 
-pub(crate) fn of_query(error: &QueryError) -> Problem {
-    let told = |code| Problem::new(code, error.to_string());
+pub(crate) fn from_query_error(error: &QueryError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
     match error {
-        QueryError::NotInCluster => told(Code::NotAllowed)
-            .with_hint("quorate node join --core NAME@HOST, or quorate node init"),
+        QueryError::NotInCluster => problem(Code::NotAllowed)
+            .with_hint("run `quorate node join --core NAME@HOST` or `quorate node init`"),
         QueryError::Propose(
             ProposeError::Rejected(_) | ProposeError::Timeout | ProposeError::NotSent,
         )
-        | QueryError::Read(_) => told(Code::TryAgain).with_hint(STATUS),
-        QueryError::Propose(_) => told(Code::TryAgain),
-        QueryError::TokenUndecided { id } => told(Code::TryAgain).with_hint(format!(
-            "when the cluster has a majority: quorate token revoke {id}, and make another"
+        | QueryError::Read(_) => problem(Code::TryAgain).with_hint(STATUS_HINT),
+        QueryError::Propose(_) => problem(Code::TryAgain),
+        QueryError::TokenOutcomeUnknown { id } => problem(Code::TryAgain).with_hint(format!(
+            "once the cluster has a quorum, run `quorate token revoke {id}` and create a new token"
         )),
-        QueryError::OwnPki => told(Code::NotAllowed)
-            .with_hint("renew the files of transport.cert and transport.ca, and restart the node"),
+        QueryError::ExternalCa => problem(Code::NotAllowed)
+            .with_hint("replace the transport.cert and transport.ca files and restart the node"),
         QueryError::NoRotation => {
-            told(Code::NotAllowed).with_hint("begin one: quorate cluster rotate-ca")
+            problem(Code::NotAllowed).with_hint("start a rotation: quorate cluster rotate-ca")
         }
-        QueryError::StillNeeded { .. } => told(Code::TryAgain).with_hint(
-            "a core that runs takes its new certificate within seconds; start those that are down",
+        QueryError::OldCaStillNeeded { .. } => problem(Code::TryAgain).with_hint(
+            "running cores renew their certificates within seconds; start any that are down",
         ),
-        QueryError::Rejected(Rejection::RotationUnderWay) => {
-            told(Code::NotAllowed).with_hint("end it: quorate cluster rotate-ca --finish")
+        QueryError::Rejected(Rejection::RotationInProgress) => {
+            problem(Code::NotAllowed).with_hint("finish it: quorate cluster rotate-ca --finish")
         }
         QueryError::Rejected(Rejection::Token(_)) => {
-            told(Code::NotAllowed).with_hint("see the tokens: quorate token list")
+            problem(Code::NotAllowed).with_hint("list the tokens: quorate token list")
         }
-        QueryError::Rejected(_) => told(Code::NotAllowed),
-        QueryError::Internal(_) => told(Code::Internal),
+        QueryError::Rejected(_) => problem(Code::NotAllowed),
+        QueryError::Internal(_) => problem(Code::Internal),
     }
 }
 
-pub(crate) fn of_data_dir(error: &DataDirError) -> Problem {
+pub(crate) fn from_data_dir_error(error: &DataDirError) -> Problem {
     match error {
         DataDirError::Locked(_) => Problem::new(Code::TryAgain, error.to_string())
-            .with_hint("give each node a node.data_dir of its own, or stop the other node"),
-        DataDirError::OpenToOthers { path, .. } => {
+            .with_hint("give each node its own node.data_dir, or stop the other node"),
+        DataDirError::WritableByOthers { path, .. } => {
             Problem::new(Code::Configuration, error.to_string()).with_hint(format!(
-                "chmod 700 {0}; or set node.data_dir to a directory in it, which the node makes",
+                "run `chmod 700 {0}`, or set node.data_dir to a new subdirectory of it",
                 path.display()
             ))
         }
         DataDirError::Unusable { .. } => Problem::new(Code::Configuration, error.to_string())
-            .with_hint("set node.data_dir to a directory that this user can write"),
+            .with_hint("set node.data_dir to a directory that this user can write to"),
     }
 }
 
-pub(crate) fn of_pki(error: &PkiError) -> Problem {
+pub(crate) fn from_pki_error(error: &PkiError) -> Problem {
     let problem = Problem::new(Code::Configuration, error.to_string());
     match error {
-        PkiError::Credentials(CredentialsError::Identity(_)) => problem.with_hint(URI_NAME),
-        PkiError::Credentials(_) | PkiError::File { .. } | PkiError::Distrusted { .. } => problem
+        PkiError::Credentials(CredentialsError::Identity(_)) => problem.with_hint(URI_SAN_HINT),
+        PkiError::Credentials(_) | PkiError::File { .. } | PkiError::Untrusted { .. } => problem
             .with_hint(
-                "PEM files are needed: the certificate of this node, its key, and the authority \
-                 that signed it",
+                "provide PEM files with this node's certificate, its private key and the \
+                 issuing CA; see docs/guides/certificates.md",
             ),
     }
 }
 
-pub(crate) fn of_replicant(error: &ReplicantError) -> Problem {
-    let told = |code| Problem::new(code, error.to_string());
+pub(crate) fn from_replicant_error(error: &ReplicantError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
     match error {
-        ReplicantError::OtherName { stored, .. } => told(Code::Configuration).with_hint(format!(
-            "set node.name back to {stored}, or use another node.data_dir"
-        )),
-        ReplicantError::OtherCluster { stored, .. } => {
-            told(Code::Configuration).with_hint(other_cluster(stored))
-        }
-        ReplicantError::Disk(_) => told(Code::Configuration).with_hint(
-            "check the disk and who owns the data directory; a replicant may begin with a new one",
+        ReplicantError::NameMismatch { stored, .. } => problem(Code::Configuration).with_hint(
+            format!("set node.name back to {stored}, or use a different node.data_dir"),
         ),
-        ReplicantError::NothingToShow => told(Code::Configuration)
-            .with_hint("set it to what `quorate token create --role replicant` prints on a core"),
-        ReplicantError::Key(_) => told(Code::Internal),
+        ReplicantError::ClusterMismatch { stored, .. } => {
+            problem(Code::Configuration).with_hint(cluster_name_hint(stored))
+        }
+        ReplicantError::Disk(_) => problem(Code::Configuration).with_hint(
+            "check the disk and the data directory's owner; a replicant may start with a new one",
+        ),
+        ReplicantError::MissingCredentials => problem(Code::Configuration)
+            .with_hint("set node.token to the output of `quorate token create --role replicant`"),
+        ReplicantError::Key(_) => problem(Code::Internal),
     }
 }
 
-fn other_cluster(stored: &ClusterName) -> String {
-    format!("set cluster.name back to {stored}, or use another node.data_dir")
+fn cluster_name_hint(stored: &ClusterName) -> String {
+    format!("set cluster.name back to {stored}, or use a different node.data_dir")
 }
 
-pub(crate) fn of_node(error: &NodeError) -> Problem {
-    let told = |code| Problem::new(code, error.to_string());
+pub(crate) fn from_node_error(error: &NodeError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
     match error {
-        NodeError::OtherName { stored, .. } => told(Code::Configuration).with_hint(format!(
-            "set node.name back to {stored}, or use another node.data_dir"
+        NodeError::NameMismatch { stored, .. } => problem(Code::Configuration).with_hint(format!(
+            "set node.name back to {stored}, or use a different node.data_dir"
         )),
-        NodeError::OtherCluster { stored, .. } => {
-            told(Code::Configuration).with_hint(other_cluster(stored))
+        NodeError::ClusterNameMismatch { stored, .. } => {
+            problem(Code::Configuration).with_hint(cluster_name_hint(stored))
         }
-        NodeError::OtherRoles { stored, .. } => told(Code::Configuration).with_hint(format!(
-            "set node.roles back to {stored}; for other roles, have this node leave the cluster \
-             (quorate node leave, while it runs) or use another node.data_dir"
+        NodeError::RolesMismatch { stored, .. } => problem(Code::Configuration).with_hint(format!(
+            "set node.roles back to {stored}; to change roles, first run `quorate node leave` \
+             while the node is running, or use a different node.data_dir"
         )),
-        NodeError::Promised { .. } => told(Code::Configuration).with_hint(EMPTY_DIR),
-        NodeError::Outlived => told(Code::Configuration).with_hint(RECOVERY_ADVICE),
-        NodeError::LogLost { .. } => told(Code::Configuration)
-            .with_hint("if the raft-ID directory was only moved or is not mounted, put it back"),
+        NodeError::AlreadyPromised { .. } => problem(Code::Configuration).with_hint(PROMISED_HINT),
+        NodeError::Superseded => problem(Code::Configuration).with_hint(RECOVERY_ADVICE),
+        NodeError::StoreMissing { .. } => problem(Code::Configuration).with_hint(
+            "if the raft-ID directory was moved or is not mounted, put it back; \
+                 otherwise see docs/guides/replace-a-core.md",
+        ),
         NodeError::Store(StoreError::Corrupt { .. })
         | NodeError::Start(StartError::Store(StoreError::Corrupt { .. })) => {
-            told(Code::Configuration)
+            problem(Code::Configuration)
         }
-        NodeError::OtherCertificate { .. } => told(Code::Configuration).with_hint(URI_NAME),
-        NodeError::Socket(_) => told(Code::Unavailable)
-            .with_hint("another process has that UDP port: set transport.bind, or stop it"),
+        NodeError::CertificateMismatch { .. } => {
+            problem(Code::Configuration).with_hint(URI_SAN_HINT)
+        }
+        NodeError::Socket(_) => problem(Code::Unavailable)
+            .with_hint("stop the process that uses this UDP port, or change transport.bind"),
         NodeError::Disk(_) => {
-            told(Code::Configuration).with_hint("check the disk and who owns the data directory")
+            problem(Code::Configuration).with_hint("check the disk and the data directory's owner")
         }
-        NodeError::Store(_) | NodeError::Start(StartError::Store(_)) => told(Code::Internal),
-        _ => told(Code::Internal),
+        NodeError::Store(_) | NodeError::Start(StartError::Store(_)) => problem(Code::Internal),
+        _ => problem(Code::Internal),
     }
 }
 
@@ -291,8 +308,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_replicant_is_told_that_is_to_join_by_hand() {
-        let problem = of_join(&JoinError::NotACore);
+    fn manual_join_of_replicant_suggests_discovery() {
+        let problem = from_join_error(&JoinError::NotACore);
         assert_eq!(problem.code, Code::Configuration);
         assert_eq!(problem.code.exit_code(), 78);
         assert!(

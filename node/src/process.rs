@@ -1,10 +1,10 @@
-//! What a node sets for its whole process before it starts.
+//! Process-wide tuning applied before a node starts: the open file limit and glibc's allocator.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Each client has one open file at least. What the process may have is often far less
-/// than it may ask for. Returns how many that is now, if there is a bound.
-pub(crate) fn raise_open_files() -> Option<u64> {
+/// Raises the soft limit on open files to the hard limit, since every client needs a file
+/// descriptor. Returns the resulting limit, or `None` if it is unlimited.
+pub(crate) fn raise_open_file_limit() -> Option<u64> {
     let limits = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limits.maximum,
@@ -16,44 +16,45 @@ pub(crate) fn raise_open_files() -> Option<u64> {
     }
 }
 
-/// Keeps glibc's bounds of what goes back to the system where they are at first. With
-/// every large buffer that is freed it would raise them, up to 32 MiB, and then keep what
-/// a burst has needed once.
+/// Pins glibc's mmap and trim thresholds at their initial values, so that freed memory returns to
+/// the system. By default glibc raises them, up to 32 MiB, whenever a large buffer is freed, and
+/// then holds on to the memory of a past burst.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-pub(crate) fn return_freed_memory() {
-    const BYTES: libc::c_int = 128 * 1024;
-    for bound in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
-        // SAFETY: the function takes two numbers, and may be called at any time.
-        // Should it refuse them, nothing changes, and nothing depends on it.
-        unsafe { libc::mallopt(bound, BYTES) };
+pub(crate) fn pin_malloc_thresholds() {
+    const THRESHOLD_BYTES: libc::c_int = 128 * 1024;
+    for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
+        // SAFETY: `mallopt` takes only integers and may be called at any time. If it rejects them,
+        // the defaults remain, which is harmless.
+        unsafe { libc::mallopt(parameter, THRESHOLD_BYTES) };
     }
 }
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
-pub(crate) fn return_freed_memory() {}
+pub(crate) fn pin_malloc_thresholds() {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_process_may_open_all_that_it_may_ask_for() {
+    fn soft_file_limit_is_raised_to_hard_limit() {
         let before = getrlimit(Resource::Nofile);
         let lower = Rlimit {
             current: before.current.map(|current| current - 1),
             maximum: before.maximum,
         };
         assert_eq!(setrlimit(Resource::Nofile, lower), Ok(()));
-        assert_eq!(raise_open_files(), before.maximum);
+        assert_eq!(raise_open_file_limit(), before.maximum);
         assert_eq!(getrlimit(Resource::Nofile).current, before.maximum);
     }
 
-    /// A buffer that goes back to the system when it is freed has pages of its own.
+    /// An mmapped buffer, which returns to the system when freed, is recognisable by its usable
+    /// size being rounded up to whole pages.
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[test]
-    fn a_large_buffer_has_pages_of_its_own_after_a_larger_one_was_freed() {
+    fn large_buffer_is_mmapped_after_larger_one_is_freed() {
         const LENGTH: usize = 300_000;
-        return_freed_memory();
+        pin_malloc_thresholds();
         drop(vec![1_u8; 16 << 20]);
         let mut buffer: Vec<u8> = Vec::with_capacity(LENGTH);
         // SAFETY: the buffer is alive, and Rust's allocator is malloc.

@@ -1,4 +1,7 @@
-//! `quorate node start`: one node, in the foreground.
+//! `quorate node start`: runs one node in the foreground.
+//!
+//! Wires the data directory, discovery, cluster role (core or replicant), admin API and MQTT broker
+//! together, and shuts them down in order.
 
 use std::future::Future;
 use std::io::Read;
@@ -8,7 +11,7 @@ use std::time::Duration;
 use quorate_admin::api::{Code, Problem};
 use quorate_admin::{AdminService, AdminSocket, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
-use quorate_conf::{ByteSize, Config, HumanDuration, Isolation, Loaded};
+use quorate_conf::{ByteSize, Config, HumanDuration, Isolation, LoadedConfig};
 use quorate_core::{BacklogQuota, CoreConfig, SystemClock};
 use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Platform};
 use quorate_model::cluster::member::Roles;
@@ -17,171 +20,181 @@ use quorate_replicant::{Replicant, ReplicantSettings};
 use quorate_transport::{
     CookieKey, Credentials, Environment, PROTOCOLS, ProtocolRange, TokenError, TransportConfig,
 };
-use quorate_wiring::{BrokerObserver, ClusterHandle, fence, send_away};
+use quorate_wiring::{BrokerObserver, ClusterHandle, evict_clients_when_isolated, run_fencing};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
-use crate::cli::{Failure, Output, SOCKET, StartArgs};
-use crate::control::NodeControl;
-use crate::data_dir::{DataDir, keep_new_files_private};
+use crate::cli::{ADMIN_SOCKET_FILE, Failure, Output, StartArgs};
+use crate::core_admin::CoreAdmin;
+use crate::data_dir::{DataDir, set_private_umask};
 use crate::discovery::Discovery;
-use crate::machine::Machine;
-use crate::mqtt::BrokerMetrics;
-use crate::replicant_control::ReplicantControl;
+use crate::mqtt::BrokerMetricsHandle;
+use crate::platform::OsPlatform;
+use crate::replicant_admin::ReplicantAdmin;
 use crate::{config, logging, mqtt, pki, problems, process};
 
-/// How long the admin API may take to answer what it is asked when it stops.
-const ADMIN_PATIENCE: Duration = Duration::from_secs(8);
+/// How long shutdown waits for in-flight admin requests.
+const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Runs the node, and returns when a signal ends it.
+/// Runs the node until it is signalled to stop or fails.
 pub(crate) fn run(args: &StartArgs, output: &Output) -> Result<(), Failure> {
     let loaded = config::load(args.config.as_deref(), &args.set, args.dir.as_deref())?;
     let logging = logging::init(&loaded.config.log);
     logging.map_err(|error| Failure::internal(error.to_string()))?;
-    let Loaded {
+    let LoadedConfig {
         config, warnings, ..
     } = loaded;
     output.configuration_warnings(&warnings);
-    // Before there is a cluster that cannot be served.
+    // Fail on bad certificate or user files now, before a cluster is formed or joined.
     mqtt::check_files(&config)?;
-    keep_new_files_private();
-    process::return_freed_memory();
-    let open_files = process::raise_open_files();
-    tracing::debug!(
-        ?open_files,
-        "the most files that this process may have open"
-    );
+    set_private_umask();
+    process::pin_malloc_thresholds();
+    let open_files = process::raise_open_file_limit();
+    tracing::debug!(?open_files, "open file limit set");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
-    let runtime = runtime.map_err(|error| Failure::internal(format!("no runtime: {error}")))?;
+    let runtime = runtime
+        .map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))?;
     let result = runtime.block_on(serve(config, args.until_stdin_closes));
-    // A read of standard input cannot be given up; nobody waits for it.
+    // Do not wait for blocking work, such as a read of stdin, which cannot be cancelled.
     runtime.shutdown_background();
     Ok(result?)
 }
 
-/// From the locked directory to the last task's end.
+/// Locks the data directory, starts all components and stops them again on exit.
 async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> {
     let stop = stop_signal(until_stdin_closes)?;
-    let dir =
-        DataDir::open(&config.node.data_dir).map_err(|error| problems::of_data_dir(&error))?;
-    let socket = AdminSocket::bind(&dir.path().join(SOCKET)).await;
+    let dir = DataDir::open(&config.node.data_dir)
+        .map_err(|error| problems::from_data_dir_error(&error))?;
+    let socket = AdminSocket::bind(&dir.path().join(ADMIN_SOCKET_FILE)).await;
     let socket = socket.map_err(|error| Problem::new(Code::Unavailable, error.to_string()))?;
     let listener = TcpListener::bind(config.admin.bind)
         .await
         .map_err(|error| {
-            let at = config.admin.bind;
+            let address = config.admin.bind;
             Problem::new(
                 Code::Unavailable,
-                format!("the admin API cannot listen on {at}: {error}"),
+                format!("the admin API cannot listen on {address}: {error}"),
             )
-            .with_hint("another process has that port: set admin.bind, or stop it")
+            .with_hint("stop the process that uses this port, or change admin.bind")
         })?;
     let pki = config.transport.pki.as_ref().map(pki::load).transpose();
-    let pki = pki.map_err(|error| problems::of_pki(&error))?;
-    let metrics = BrokerMetrics::default();
-    let neighbours = Peers::default();
-    let machine = Arc::new(Machine::new(dir, config.transport.bind));
-    let cookie = cookie(&config);
-    let discovery = Discovery::start(&config, cookie.as_ref(), &machine);
-    let parts = Parts {
-        machine,
+    let pki = pki.map_err(|error| problems::from_pki_error(&error))?;
+    let metrics = BrokerMetricsHandle::default();
+    let peers = Peers::default();
+    let platform = Arc::new(OsPlatform::new(dir, config.transport.bind));
+    let cookie = derive_cookie_key(&config);
+    let discovery = Discovery::start(&config, cookie.as_ref(), &platform);
+    let components = Components {
+        platform,
         pki,
         cookie,
         discovery: discovery.clone(),
         metrics: metrics.clone(),
-        neighbours: neighbours.clone(),
+        peers: peers.clone(),
     };
-    let (member, control) = start_member(&config, parts).await?;
+    let (cluster, admin_service) = start_role(&config, components).await?;
     if let Some(discovery) = &discovery {
-        tokio::spawn(Arc::clone(discovery).follow(member.clone()));
+        tokio::spawn(Arc::clone(discovery).track_membership(cluster.clone()));
     }
-    let (stop_admin, stopping) = watch::channel(false);
-    let unix = serve_unix(socket, Arc::clone(&control), stopped(stopping.clone()));
-    let tcp = serve_tcp(listener, control, stopped(stopping));
+    let (stop_admin, admin_stopping) = watch::channel(false);
+    let unix = serve_unix(
+        socket,
+        Arc::clone(&admin_service),
+        wait_for_stop(admin_stopping.clone()),
+    );
+    let tcp = serve_tcp(listener, admin_service, wait_for_stop(admin_stopping));
     let admin = tokio::spawn(async { tokio::join!(unix, tcp).1 });
     tracing::info!(
         name = %config.node.name,
         transport = %config.transport.bind,
         admin = %config.admin.bind,
-        "the node runs"
+        "node started"
     );
     let (stop_mqtt, mqtt_stopping) = watch::channel(false);
-    // Until it is known that the node may serve.
-    neighbours.serve(ServingLease::Over);
-    let goes_on = config.cluster.isolation == Isolation::Serve;
-    tokio::spawn(fence(member.clone(), neighbours.clone(), goes_on));
+    // Start fenced: the broker must not serve until the node holds a lease.
+    peers.set_lease(ServingLease::Expired);
+    let serve_when_isolated = config.cluster.isolation == Isolation::Serve;
+    tokio::spawn(run_fencing(
+        cluster.clone(),
+        peers.clone(),
+        serve_when_isolated,
+    ));
     let grace = config.cluster.isolation_grace.get();
-    tokio::spawn(send_away(member.clone(), neighbours.clone(), grace));
+    tokio::spawn(evict_clients_when_isolated(
+        cluster.clone(),
+        peers.clone(),
+        grace,
+    ));
     let mqtt = mqtt::serve(
         config.clone(),
-        member.clone(),
-        neighbours,
+        cluster.clone(),
+        peers,
         metrics,
-        stopped(mqtt_stopping),
+        wait_for_stop(mqtt_stopping),
     );
     let mut mqtt = tokio::spawn(mqtt);
     let result = tokio::select! {
         () = stop => Ok(()),
-        failure = member.failed() => Err(Problem::new(Code::Internal, failure)),
-        ended = &mut mqtt => Err(mqtt::why_it_ended(ended)),
+        failure = cluster.failed() => Err(Problem::new(Code::Internal, failure)),
+        exit = &mut mqtt => Err(mqtt::exit_problem(exit)),
     };
-    tracing::info!("the node stops");
+    tracing::info!("node stopping");
     if !mqtt.is_finished() {
         stop_mqtt.send_replace(true);
         if let Ok(Err(problem)) = mqtt.await {
-            tracing::warn!(problem = %problem.error, "MQTT clients were not seen off");
+            tracing::warn!(error = %problem.error, "failed to drain MQTT clients");
         }
     }
     stop_admin.send_replace(true);
     if let Some(discovery) = discovery {
         discovery.shutdown().await;
     }
-    member.shutdown().await;
-    // Whatever it still answers is not worth more than that.
-    let _ = tokio::time::timeout(ADMIN_PATIENCE, admin).await;
+    cluster.shutdown().await;
+    // Requests that are still running after the timeout are abandoned.
+    let _ = tokio::time::timeout(ADMIN_SHUTDOWN_TIMEOUT, admin).await;
     result
 }
 
-/// What a node is made of, beside its configuration.
-struct Parts {
-    machine: Arc<Machine>,
+/// What a core or replicant is built from, besides its configuration.
+struct Components {
+    platform: Arc<OsPlatform>,
     pki: Option<Credentials>,
     cookie: Option<CookieKey>,
     discovery: Option<Arc<Discovery>>,
-    metrics: BrokerMetrics,
-    neighbours: Peers,
+    metrics: BrokerMetricsHandle,
+    peers: Peers,
 }
 
-/// The node in its role, and what the admin API can ask of it.
-async fn start_member(
+/// Starts the core or replicant, and returns its handle and admin API implementation.
+async fn start_role(
     config: &Config,
-    parts: Parts,
+    components: Components,
 ) -> Result<(ClusterHandle, Arc<dyn AdminService>), Problem> {
-    let machine = Arc::clone(&parts.machine);
-    // A port that is taken shows before a first start has chosen a name.
-    let free = machine.bind().map(drop);
-    free.map_err(|error| problems::of_node(&NodeError::Socket(error)))?;
-    let (conf, metrics) = (config.clone(), parts.metrics.clone());
-    let discovery = parts.discovery.clone();
+    let platform = Arc::clone(&components.platform);
+    // Detect a port conflict before a first start persists the node's name.
+    let port_check = platform.bind().map(drop);
+    port_check.map_err(|error| problems::from_node_error(&NodeError::Socket(error)))?;
+    let (admin_config, metrics) = (config.clone(), components.metrics.clone());
+    let discovery = components.discovery.clone();
     if config.node.roles == Roles::Replicant {
-        let settings = replicant_settings(config, parts)?;
-        let node = Replicant::start(settings, machine);
-        let node = node.map_err(|error| problems::of_replicant(&error))?;
-        let control = ReplicantControl::new(node.clone(), conf, metrics, discovery);
-        return Ok((ClusterHandle::Replicant(node), Arc::new(control)));
+        let settings = replicant_settings(config, components)?;
+        let node = Replicant::start(settings, platform);
+        let node = node.map_err(|error| problems::from_replicant_error(&error))?;
+        let admin_service = ReplicantAdmin::new(node.clone(), admin_config, metrics, discovery);
+        return Ok((ClusterHandle::Replicant(node), Arc::new(admin_service)));
     }
-    let heeding = Arc::new(BrokerObserver::new(parts.neighbours.clone()));
-    let settings = core_settings(config, parts);
-    let node = CoreNode::start(settings, machine, Arc::new(SystemClock), heeding).await;
-    let node = node.map_err(|error| problems::of_node(&error))?;
-    let control = NodeControl::new(node.clone(), conf, metrics, discovery);
-    Ok((ClusterHandle::Core(node), Arc::new(control)))
+    let observer = Arc::new(BrokerObserver::new(components.peers.clone()));
+    let settings = core_settings(config, components);
+    let node = CoreNode::start(settings, platform, Arc::new(SystemClock), observer).await;
+    let node = node.map_err(|error| problems::from_node_error(&error))?;
+    let admin_service = CoreAdmin::new(node.clone(), admin_config, metrics, discovery);
+    Ok((ClusterHandle::Core(node), Arc::new(admin_service)))
 }
 
-fn cookie(config: &Config) -> Option<CookieKey> {
+fn derive_cookie_key(config: &Config) -> Option<CookieKey> {
     let cookie = config.node.cookie.as_ref()?;
     Some(CookieKey::derive(
         cookie.reveal(),
@@ -189,13 +202,14 @@ fn cookie(config: &Config) -> Option<CookieKey> {
     ))
 }
 
-/// Tests of a debug build start nodes of versions that do not exist.
-fn protocols() -> ProtocolRange {
+/// Returns the supported protocol versions. In debug builds, tests can override them with
+/// `SPEAK_QUORATE_PROTOCOL` to simulate other releases.
+fn supported_protocols() -> ProtocolRange {
     #[cfg(debug_assertions)]
-    if let Ok(Ok(only)) = std::env::var("SPEAK_QUORATE_PROTOCOL").map(|it| it.parse()) {
+    if let Ok(Ok(version)) = std::env::var("SPEAK_QUORATE_PROTOCOL").map(|value| value.parse()) {
         return ProtocolRange {
-            min: only,
-            max: only,
+            min: version,
+            max: version,
         };
     }
     PROTOCOLS
@@ -204,37 +218,38 @@ fn protocols() -> ProtocolRange {
 fn transport_config(config: &Config) -> TransportConfig {
     let dial = config.transport.dial.iter();
     TransportConfig {
-        protocols: protocols(),
-        dial: dial
+        protocols: supported_protocols(),
+        dial_overrides: dial
             .map(|(name, address)| (name.clone(), address.to_string()))
             .collect(),
         ..TransportConfig::default()
     }
 }
 
-/// Spreads the retries of nodes that failed together.
-fn seed(machine: &Machine) -> u64 {
-    (machine.random() >> 64) as u64
+/// Returns a random seed for hashing, or for jitter so that nodes do not retry in lockstep.
+fn random_seed(platform: &OsPlatform) -> u64 {
+    (platform.random() >> 64) as u64
 }
 
-/// Few enough that each gets much at a time, and enough that no core has to lead all of them.
-const SHARDS: u8 = 4;
+/// Number of message log shards: few enough for large batches, and enough to spread their leaders
+/// over the cores.
+const MESSAGE_LOG_SHARDS: u8 = 4;
 
-fn core_settings(config: &Config, parts: Parts) -> NodeSettings {
-    let Parts {
-        machine,
+fn core_settings(config: &Config, components: Components) -> NodeSettings {
+    let Components {
+        platform,
         metrics,
-        neighbours,
+        peers,
         ..
-    } = parts;
+    } = components;
     let max_log_bytes = config.sessions.max_log_bytes.bytes();
     let max_message_age = config.sessions.max_message_age.map(HumanDuration::get);
-    let most_waiting = BacklogQuota {
+    let backlog_quota = BacklogQuota {
         messages: config.sessions.max_backlog_messages.map(u64::from),
         bytes: config.sessions.max_backlog_bytes.map(ByteSize::bytes),
     };
     let min_free_disk = config.sessions.min_free_disk.bytes();
-    let millis = |time: HumanDuration| time.get().as_millis() as u64;
+    let millis = |duration: HumanDuration| duration.get().as_millis() as u64;
     let autoclean = AutocleanPolicy {
         replicants_ms: config.cluster.autoclean.map(millis),
         cores_ms: config.cluster.autoclean_cores.map(millis),
@@ -242,26 +257,26 @@ fn core_settings(config: &Config, parts: Parts) -> NodeSettings {
     NodeSettings {
         name: config.node.name.clone(),
         roles: config.node.roles,
-        cookie: parts.cookie,
-        pki: parts.pki,
+        cookie: components.cookie,
+        pki: components.pki,
         cluster_name: config.cluster.name.clone(),
         advertise: vec![config.transport.advertise.to_string()],
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        beginning: match parts.discovery {
-            Some(discovery) => BootstrapMode::Together(discovery),
-            None => BootstrapMode::Alone,
+        bootstrap_mode: match components.discovery {
+            Some(discovery) => BootstrapMode::Discovery(discovery),
+            None => BootstrapMode::SingleNode,
         },
-        shards: SHARDS,
+        shards: MESSAGE_LOG_SHARDS,
         timing: config.cluster.timing.values(),
         transport: transport_config(config),
-        environment: Environment::system(seed(&machine)),
-        courier: Arc::new(neighbours),
-        clients: Arc::new(move || metrics.clients()),
-        planted: crate::planted::planted(),
-        tune: Box::new(move |core| CoreConfig {
+        environment: Environment::system(random_seed(&platform)),
+        forward_handler: Arc::new(peers),
+        client_count: Arc::new(move || metrics.client_count()),
+        mutant: crate::mutant::from_env(),
+        adjust_config: Box::new(move |core| CoreConfig {
             max_log_bytes: Some(max_log_bytes),
             max_message_age,
-            most_waiting,
+            backlog_quota,
             min_free_disk: Some(min_free_disk),
             autoclean,
             ..core
@@ -269,49 +284,54 @@ fn core_settings(config: &Config, parts: Parts) -> NodeSettings {
     }
 }
 
-fn replicant_settings(config: &Config, parts: Parts) -> Result<ReplicantSettings, Problem> {
-    let Parts {
-        machine,
+fn replicant_settings(
+    config: &Config,
+    components: Components,
+) -> Result<ReplicantSettings, Problem> {
+    let Components {
+        platform,
         metrics,
-        neighbours,
+        peers,
         ..
-    } = parts;
+    } = components;
     let token = config.node.token.as_ref();
     let token = token.map(|token| token.reveal().parse()).transpose();
     let token = token.map_err(|error: TokenError| {
         let problem = Problem::new(Code::Configuration, format!("node.token: {error}"));
-        problem.with_hint("make one on a core: quorate token create --role replicant")
+        problem.with_hint("create one on a core: quorate token create --role replicant")
     })?;
     Ok(ReplicantSettings {
         name: config.node.name.clone(),
         cluster_name: config.cluster.name.clone(),
-        // Without a search, it is told nothing; the configuration was checked for that.
-        places: parts
+        // Configuration validation ensures that a replicant has discovery; the fallback channel
+        // never yields addresses.
+        discovered_cores: components
             .discovery
-            .map_or_else(|| watch::channel(None).1, |discovery| discovery.places()),
+            .map_or_else(|| watch::channel(None).1, |discovery| discovery.addresses()),
         advertise: vec![config.transport.advertise.to_string()],
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        cookie: parts.cookie,
+        cookie: components.cookie,
         token,
-        pki: parts.pki,
+        pki: components.pki,
         timing: config.cluster.timing.values(),
         transport: transport_config(config),
-        environment: Environment::system(seed(&machine)),
-        hash_seed: seed(&machine),
-        heed: Arc::new(BrokerObserver::new(neighbours.clone())),
-        courier: Arc::new(neighbours),
-        clients: Arc::new(move || metrics.clients()),
+        environment: Environment::system(random_seed(&platform)),
+        hash_seed: random_seed(&platform),
+        observer: Arc::new(BrokerObserver::new(peers.clone())),
+        forward_handler: Arc::new(peers),
+        clients: Arc::new(move || metrics.client_count()),
     })
 }
 
-/// SIGINT and SIGTERM; and the end of standard input, where a parent process
-/// holds it.
+/// Returns a future that completes on SIGINT, SIGTERM or SIGHUP, or, if `until_stdin_closes` is
+/// set, when stdin reaches EOF.
 fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output = ()>, Problem> {
-    let unheard = |error| Problem::new(Code::Internal, format!("no signals are heard: {error}"));
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(unheard)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(unheard)?;
-    let mut hang_up = signal(SignalKind::hangup()).map_err(unheard)?;
-    let closed = until_stdin_closes.then(stdin_closes);
+    let signal_error =
+        |error| Problem::new(Code::Internal, format!("cannot handle signals: {error}"));
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
+    let mut hang_up = signal(SignalKind::hangup()).map_err(signal_error)?;
+    let closed = until_stdin_closes.then(watch_stdin_eof);
     Ok(async move {
         let closed = async {
             if let Some(closed) = closed
@@ -319,7 +339,7 @@ fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output = ()>, Pro
             {
                 return;
             }
-            // Nobody holds it, or the reading thread is gone; signals remain.
+            // Stdin is not watched, or its reader thread died: only signals can stop the node.
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -331,19 +351,20 @@ fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output = ()>, Pro
     })
 }
 
-/// A thread of its own: tokio's standard input would hold up the shutdown.
-fn stdin_closes() -> oneshot::Receiver<()> {
+/// Notifies the receiver when stdin reaches EOF. Uses a dedicated thread, because tokio's stdin
+/// would block runtime shutdown.
+fn watch_stdin_eof() -> oneshot::Receiver<()> {
     let (sender, closed) = oneshot::channel();
     std::thread::spawn(move || {
         let mut buffer = [0; 64];
-        while matches!(std::io::stdin().read(&mut buffer), Ok(read) if read > 0) {}
-        // The node may have stopped before.
+        while matches!(std::io::stdin().read(&mut buffer), Ok(bytes_read) if bytes_read > 0) {}
+        // The node may already have stopped.
         let _ = sender.send(());
     });
     closed
 }
 
-async fn stopped(mut stop: watch::Receiver<bool>) {
-    // A closed channel means that the node is gone.
+async fn wait_for_stop(mut stop: watch::Receiver<bool>) {
+    // A closed channel means that the node has shut down, which also counts as a stop.
     let _ = stop.wait_for(|is_stopping| *is_stopping).await;
 }

@@ -1,4 +1,4 @@
-//! The cluster's state in the form in which people and programs see it.
+//! Converts internal cluster state into the admin API's `ClusterStatus` and `HistoryEvent`s.
 
 use std::collections::BTreeMap;
 
@@ -13,52 +13,64 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_replicant::Readiness;
 
-pub(crate) fn of_tier(tier: &ClusterReport, this_node: ThisNode) -> ClusterStatus {
-    // Known to lead is who says so, not who led when it was last heard of.
-    let leads = |node: &NodeId| {
-        let report = tier.reports.get(node);
+/// Builds the status as seen by a core.
+pub(crate) fn from_core_report(
+    cluster_report: &ClusterReport,
+    this_node: ThisNode,
+) -> ClusterStatus {
+    // Show a leader only if it currently reports itself as one; the last known leader may be down.
+    let is_leader = |node: &NodeId| {
+        let report = cluster_report.reports.get(node);
         report.is_some_and(|report| report.role == Role::Leader)
     };
-    let leader = tier.metrics.leader.filter(leads);
-    let name = |node: NodeId| {
-        let member = tier.members.iter().find(|member| member.id == node);
+    let leader = cluster_report.metrics.leader.filter(is_leader);
+    let node_name = |node: NodeId| {
+        let member = cluster_report
+            .members
+            .iter()
+            .find(|member| member.id == node);
         member.map_or_else(|| node.to_string(), |member| member.name.to_string())
     };
-    // The furthest that anybody says it is.
-    let end = tier
+    // Lag is measured against the highest revision that any node reports.
+    let max_applied = cluster_report
         .reports
         .values()
         .map(|report| report.applied)
         .max()
         .unwrap_or(0);
-    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let mut members: Vec<&Member> = tier.members.iter().collect();
-    members.sort_by(|one, other| one.name.cmp(&other.name));
+    let to_u32 = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
+    let mut members: Vec<&Member> = cluster_report.members.iter().collect();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
     ClusterStatus {
-        cluster_name: tier
+        cluster_name: cluster_report
             .cluster
             .as_ref()
-            .map_or_else(String::new, |it| it.name.to_string()),
-        cluster_id: tier.cluster.as_ref().map(|cluster| cluster.id.to_string()),
-        leader: leader.map(name),
-        term: tier.metrics.term,
+            .map_or_else(String::new, |cluster| cluster.name.to_string()),
+        cluster_id: cluster_report
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.id.to_string()),
+        leader: leader.map(node_name),
+        term: cluster_report.metrics.term,
         quorum: Quorum {
-            alive: count(tier.voters_alive()),
-            voters: count(tier.metrics.voters.len()),
-            needed: count(tier.voters_needed()),
+            alive: to_u32(cluster_report.voters_alive()),
+            voters: to_u32(cluster_report.metrics.voters.len()),
+            needed: to_u32(cluster_report.voters_needed()),
         },
-        stale: tier.is_stale(),
+        stale: cluster_report.is_stale(),
         nodes: members
             .into_iter()
-            .map(|member| of_member(member, tier.reports.get(&member.id), end))
+            .map(|member| {
+                member_status(member, cluster_report.reports.get(&member.id), max_applied)
+            })
             .collect(),
         this_node,
     }
 }
 
-/// As a replicant sees it: who votes, it takes from the members, and all else from what
-/// they say of themselves.
-pub(crate) fn of_view(
+/// Builds the status as seen by a replicant. It has no Raft metrics, so voters are derived from the
+/// member list and everything else from the nodes' own reports.
+pub(crate) fn from_replicant_view(
     cluster: &Cluster,
     members: &[Member],
     reports: &BTreeMap<NodeId, NodeReport>,
@@ -66,12 +78,14 @@ pub(crate) fn of_view(
 ) -> ClusterStatus {
     let leader = reports.values().find(|report| report.role == Role::Leader);
     let voters = members.iter().filter(|member| member.is_staying_core());
-    let alive = voters.clone().filter(|it| reports.contains_key(&it.id));
+    let alive = voters
+        .clone()
+        .filter(|member| reports.contains_key(&member.id));
     let (voters, alive) = (voters.count() as u32, alive.count() as u32);
     let needed = voters / 2 + 1;
-    let end = reports.values().map(|report| report.applied).max();
+    let max_applied = reports.values().map(|report| report.applied).max();
     let mut members: Vec<&Member> = members.iter().collect();
-    members.sort_by(|one, other| one.name.cmp(&other.name));
+    members.sort_by(|a, b| a.name.cmp(&b.name));
     ClusterStatus {
         cluster_name: cluster.name.to_string(),
         cluster_id: Some(cluster.id.to_string()),
@@ -85,23 +99,23 @@ pub(crate) fn of_view(
         stale: leader.is_none() || alive < needed,
         nodes: members
             .into_iter()
-            .map(|member| of_member(member, reports.get(&member.id), end.unwrap_or(0)))
+            .map(|member| member_status(member, reports.get(&member.id), max_applied.unwrap_or(0)))
             .collect(),
         this_node,
     }
 }
 
-pub(crate) const fn standing_in_words(standing: Readiness) -> &'static str {
-    match standing {
-        Readiness::Outside => "in no cluster yet",
+pub(crate) const fn describe_readiness(readiness: Readiness) -> &'static str {
+    match readiness {
+        Readiness::NotJoined => "not in a cluster yet",
         Readiness::CatchingUp => "catching up",
         Readiness::Ready => "ready",
-        Readiness::Fenced => "fenced: no leader has heard of it for a while",
+        Readiness::Fenced => "fenced: its lease was not renewed in time",
     }
 }
 
-/// A node in no cluster knows itself alone.
-pub(crate) fn of_nobody(config: &Config, this_node: ThisNode) -> ClusterStatus {
+/// Builds the status of a node that is not in a cluster.
+pub(crate) fn without_cluster(config: &Config, this_node: ThisNode) -> ClusterStatus {
     ClusterStatus {
         cluster_name: config.cluster.name.to_string(),
         cluster_id: None,
@@ -118,11 +132,11 @@ pub(crate) fn of_nobody(config: &Config, this_node: ThisNode) -> ClusterStatus {
     }
 }
 
-fn of_member(member: &Member, report: Option<&NodeReport>, end: u64) -> NodeStatus {
+fn member_status(member: &Member, report: Option<&NodeReport>, max_applied: u64) -> NodeStatus {
     NodeStatus {
         name: member.name.to_string(),
         id: member.id.to_string(),
-        roles: roles(member.roles),
+        roles: role_names(member.roles),
         state: report.map_or(NodeState::Down, |report| match report.role {
             Role::Leader => NodeState::Leader,
             Role::Follower => NodeState::Follower,
@@ -134,7 +148,7 @@ fn of_member(member: &Member, report: Option<&NodeReport>, end: u64) -> NodeStat
             Role::Fenced => NodeState::Fenced,
         }),
         revision: report.map(|report| report.applied),
-        lag: report.map(|report| end.saturating_sub(report.applied)),
+        lag: report.map(|report| max_applied.saturating_sub(report.applied)),
         clients: report.and_then(|report| report.clients),
         version: report
             .map_or(&member.version, |report| &report.version)
@@ -143,50 +157,50 @@ fn of_member(member: &Member, report: Option<&NodeReport>, end: u64) -> NodeStat
     }
 }
 
-fn roles(roles: Roles) -> Vec<String> {
-    let all = match roles {
+fn role_names(node_roles: Roles) -> Vec<String> {
+    let names = match node_roles {
         Roles::Core => &["core"][..],
         Roles::Replicant => &["replicant"],
         Roles::Both => &["core", "replicant"],
     };
-    all.iter().map(ToString::to_string).collect()
+    names.iter().map(ToString::to_string).collect()
 }
 
-/// Nodes by their names: those of members, and those of former members as far as
-/// an event has them.
+/// Converts membership events for the API. Node IDs are resolved with `member_name`, or, for former
+/// members, from the names recorded in other events.
 pub(crate) fn history(
     events: &[(Revision, Event)],
-    name_of_member: impl Fn(NodeId) -> Option<String>,
+    member_name: impl Fn(NodeId) -> Option<String>,
 ) -> Vec<HistoryEvent> {
     let names: BTreeMap<NodeId, &NodeName> = events
         .iter()
-        .filter_map(|(_, event)| subject(&event.what))
+        .filter_map(|(_, event)| event_node(&event.kind))
         .collect();
-    let name = |node: &NodeId| {
-        let former = || names.get(node).map(ToString::to_string);
-        let known = name_of_member(*node).or_else(former);
-        known.unwrap_or_else(|| node.to_string())
+    let node_name = |node: &NodeId| {
+        let former_name = || names.get(node).map(ToString::to_string);
+        let known_name = member_name(*node).or_else(former_name);
+        known_name.unwrap_or_else(|| node.to_string())
     };
     events
         .iter()
         .map(|(revision, event)| HistoryEvent {
             revision: revision.get(),
             time: event.time.rfc3339(),
-            what: match &event.what {
+            event: match &event.kind {
                 EventKind::VotersChanged { voters } => {
-                    let mut voters: Vec<String> = voters.iter().map(name).collect();
+                    let mut voters: Vec<String> = voters.iter().map(node_name).collect();
                     voters.sort_unstable();
-                    format!("the voters are now {}", voters.join(", "))
+                    format!("voters changed to {}", voters.join(", "))
                 }
                 other => other.to_string(),
             },
-            by: event.by.as_ref().map(ToString::to_string),
+            by: event.requested_by.as_ref().map(ToString::to_string),
         })
         .collect()
 }
 
-/// The node that an event is about.
-const fn subject(event: &EventKind) -> Option<(NodeId, &NodeName)> {
+/// Returns the node that an event is about, if any.
+const fn event_node(event: &EventKind) -> Option<(NodeId, &NodeName)> {
     match event {
         EventKind::Admitted { node, name, .. }
         | EventKind::Up { node, name, .. }
@@ -202,12 +216,12 @@ const fn subject(event: &EventKind) -> Option<(NodeId, &NodeName)> {
     }
 }
 
-pub(crate) const fn phase_in_words(phase: &Phase) -> &'static str {
+pub(crate) const fn describe_phase(phase: &Phase) -> &'static str {
     match phase {
-        Phase::Idle => "in no cluster",
+        Phase::Idle => "not in a cluster",
         Phase::Joining => "joining a cluster",
         Phase::Member => "a member",
         Phase::Leaving => "leaving its cluster",
-        Phase::Removed => "in no cluster any more",
+        Phase::Removed => "no longer in a cluster",
     }
 }

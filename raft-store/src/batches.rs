@@ -1,31 +1,32 @@
-//! Writes go to the engine in small batches, one after the other.
+//! Splits writes into small batches and passes them to the engine in order.
 //!
-//! sled waits for a truncation of its file under the lock that each of its seven I/O
-//! threads needs at the end of a write: with that many buffers queued before the
-//! truncation it would wait for ever. And it uses a segment again two segments after its
-//! contents were moved, durable or not. Both bound what may be given to it at once.
+//! Two properties of sled limit how much it may be given at once:
 //!
-//! Nothing in this crate needs large batches: after a crash a prefix of all batches is
-//! there, and the order of writes makes every prefix a sound store.
+//! - It waits for file truncation while holding a lock that each of its seven I/O threads needs to
+//!   finish a write. With seven buffers queued ahead of the truncation, it would deadlock.
+//! - It reuses a segment two segments after moving its contents, even if the copy is not durable.
+//!
+//! This crate does not need large atomic batches: a crash leaves a prefix of the batches, and
+//! writes are ordered so that every prefix is a consistent store.
 
 use crate::{Engine, StoreError, Write};
 
-/// What the writes of a batch come to at most, by [`weight`]: eight whole parts of a value,
-/// or the removal of 32.
-pub(crate) const BATCH_BYTES: usize = 64 << 10;
+/// Maximum total [`write_cost`] of a batch: eight 8 KiB puts, or 32 removals. A single larger write
+/// gets a batch of its own.
+pub(crate) const MAX_BATCH_BYTES: usize = 64 << 10;
 
-/// A removal has sled write the page again that held the value.
-const REMOVAL_BYTES: usize = 2 << 10;
+/// Estimated cost of a removal, which makes sled rewrite the page that held the value.
+const REMOVAL_COST_BYTES: usize = 2 << 10;
 
-/// What a write costs the engine. Keys are short and do not count.
-pub(crate) fn weight(write: &Write) -> usize {
+/// Estimates how many bytes the engine writes for `write`. Keys are short and are not counted.
+pub(crate) fn write_cost(write: &Write) -> usize {
     match write {
         Write::Put { value, .. } => value.len(),
-        Write::Remove { .. } => REMOVAL_BYTES,
+        Write::Remove { .. } => REMOVAL_COST_BYTES,
     }
 }
 
-/// In this order; after a crash, a prefix of them is there.
+/// Applies `writes` in order, batch by batch. A crash leaves a prefix of them.
 pub(crate) fn write(
     engine: &dyn Engine,
     writes: impl IntoIterator<Item = Write>,
@@ -33,13 +34,16 @@ pub(crate) fn write(
     split(writes).try_for_each(|batch| engine.write(batch))
 }
 
+/// Groups consecutive writes into batches that cost at most `MAX_BATCH_BYTES`.
 pub(crate) fn split(writes: impl IntoIterator<Item = Write>) -> impl Iterator<Item = Vec<Write>> {
     let mut writes = writes.into_iter().peekable();
     std::iter::from_fn(move || {
         let mut batch = vec![writes.next()?];
-        let mut bytes = batch.iter().map(weight).sum::<usize>();
-        while let Some(write) = writes.next_if(|next| bytes + weight(next) <= BATCH_BYTES) {
-            bytes += weight(&write);
+        let mut batch_cost = batch.iter().map(write_cost).sum::<usize>();
+        while let Some(write) =
+            writes.next_if(|next| batch_cost + write_cost(next) <= MAX_BATCH_BYTES)
+        {
+            batch_cost += write_cost(&write);
             batch.push(write);
         }
         Some(batch)
@@ -52,25 +56,25 @@ mod tests {
     use crate::Tree;
 
     #[test]
-    fn batches_hold_what_fits_and_keep_the_order() {
+    fn split_fills_batches_and_preserves_order() {
         let tree = Tree::Log;
-        let put = |number: u8, bytes: usize| Write::Put {
+        let put = |key: u8, value_len: usize| Write::Put {
             tree,
-            key: vec![number],
-            value: vec![0; bytes],
+            key: vec![key],
+            value: vec![0; value_len],
         };
-        let remove = |number| Write::Remove {
+        let remove = |key| Write::Remove {
             tree,
-            key: vec![number],
+            key: vec![key],
         };
         let writes = [
-            put(1, BATCH_BYTES),
+            put(1, MAX_BATCH_BYTES),
             put(2, 1),
-            put(3, BATCH_BYTES - 1),
-            put(4, 2 * BATCH_BYTES),
-            put(5, BATCH_BYTES / 2),
+            put(3, MAX_BATCH_BYTES - 1),
+            put(4, 2 * MAX_BATCH_BYTES),
+            put(5, MAX_BATCH_BYTES / 2),
             remove(6),
-            put(7, BATCH_BYTES / 2),
+            put(7, MAX_BATCH_BYTES / 2),
         ];
         let batches: Vec<_> = split(writes.clone()).collect();
         let lengths: Vec<_> = batches.iter().map(Vec::len).collect();

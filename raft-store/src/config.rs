@@ -1,32 +1,34 @@
+//! Configuration of the Raft store: cache and queue limits, and where snapshot work runs.
+
 use quorate_model::mutant::ActiveMutant;
 
-/// How the store works; plain values, already validated.
+/// Settings of one store. The caller has already validated them.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    /// The newest log entries stay in memory, up to this many and this many
-    /// bytes, so that replication to followers that keep up never reads the
-    /// disk. Under load an entry holds thousands of requests, and the bytes
-    /// decide; where requests come singly, the number does.
+    /// Maximum number of recent log entries cached in memory, so that replication to up-to-date
+    /// followers never reads the disk. This limit applies first when entries are small.
     pub cache_entries: usize,
+    /// Maximum total size of the cached entries. This limit applies first under load, when one
+    /// entry holds thousands of requests.
     pub cache_bytes: usize,
-    /// Jobs that may wait for the I/O worker; whoever sends one more waits.
-    pub queue_jobs: usize,
-    /// Snapshot chunks are written in groups of about this many bytes, each
-    /// with its own sync, so that a log write never waits for a whole snapshot.
-    pub snapshot_group_bytes: usize,
-    /// Where snapshots are encoded.
+    /// Capacity of the I/O worker's job queue. Senders wait while it is full.
+    pub queue_capacity: usize,
+    /// Snapshot chunks are written and synced about this many bytes at a time, so that a log write
+    /// never waits for a whole snapshot.
+    pub snapshot_sync_bytes: usize,
+    /// Where snapshots are encoded and restored.
     pub offload: Offload,
-    /// The one planted bug of this run.
-    pub planted: ActiveMutant,
+    /// The deliberate bug to inject for mutation testing, if any.
+    pub mutant: ActiveMutant,
 }
 
-/// Where work runs that would hold up an async thread.
+/// Where to run work that would block an async runtime thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offload {
-    /// On tokio's blocking threads: production.
+    /// On tokio's blocking thread pool. Used in production.
     Blocking,
-    /// In the calling task, one chunk at a time, yielding between chunks: for
-    /// the simulator, where a second thread would break determinism.
+    /// In the calling task, yielding after each encoded chunk. Used by the simulator, where a
+    /// second thread would break determinism.
     Inline,
 }
 
@@ -35,10 +37,10 @@ impl Default for StoreConfig {
         Self {
             cache_entries: 256,
             cache_bytes: 32 << 20,
-            queue_jobs: 1024,
-            snapshot_group_bytes: 1 << 20,
+            queue_capacity: 1024,
+            snapshot_sync_bytes: 1 << 20,
             offload: Offload::Blocking,
-            planted: ActiveMutant::NOTHING,
+            mutant: ActiveMutant::NONE,
         }
     }
 }

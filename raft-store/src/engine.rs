@@ -1,42 +1,43 @@
+//! The [`Engine`] trait: the ordered key-value interface on which the Raft log and snapshots are
+//! stored, and the crash guarantees that an implementation must provide.
+
 use std::fmt;
 use std::fmt::Debug;
 
 use crate::StoreError;
 
-/// An ordered key-value store with an explicit point of durability: sled in
-/// production, a simulated disk in the simulator.
+/// An ordered key-value store with an explicit sync. Implemented on sled, on segment files, in
+/// memory, and by the simulator.
 ///
-/// After a crash the engine holds the effect of a prefix of all batches ever
-/// written, and that prefix reaches at least to the last `sync` that returned
-/// `Ok`. The recovery of this crate relies on exactly that.
+/// After a crash, the engine must hold the effect of a prefix of all batches ever written,
+/// including at least those before the last successful `sync`. Recovery relies on this.
 ///
-/// After the first error the engine is not used again, except for reads.
+/// After the first error, the engine is used only for reads.
 pub trait Engine: Send + Sync + Debug + 'static {
-    /// Applies the writes in order, all or nothing after a crash; reads see
-    /// them at once, they are durable only after [`Engine::sync`]. What this crate
-    /// writes at a time is bounded, see `batches`.
+    /// Applies the writes in order, atomically with respect to crashes. They are visible to reads
+    /// at once, but durable only after [`Engine::sync`]. This crate bounds the size of a batch; see
+    /// the `batches` module.
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError>;
 
-    /// Returns when everything written before is durable, for real.
+    /// Returns once all earlier writes would survive a power loss.
     fn sync(&self) -> Result<(), StoreError>;
 
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// At most `limit` pairs from `from` (inclusive) to `to` (exclusive),
-    /// ascending.
+    /// Returns up to `limit` pairs with keys in `from..to`, in ascending order.
     fn range(
         &self,
         tree: Tree,
         from: &[u8],
         to: &[u8],
         limit: usize,
-    ) -> Result<Vec<Pair>, StoreError>;
+    ) -> Result<Vec<KeyValue>, StoreError>;
 
-    /// The pair with the greatest key.
-    fn last(&self, tree: Tree) -> Result<Option<Pair>, StoreError>;
+    /// Returns the pair with the greatest key.
+    fn last(&self, tree: Tree) -> Result<Option<KeyValue>, StoreError>;
 
-    /// Like [`Engine::range`] without the values; engines that can leave them
-    /// out should.
+    /// Like [`Engine::range`], but returns only the keys. Engines that can avoid reading the values
+    /// should override this.
     fn keys(
         &self,
         tree: Tree,
@@ -50,20 +51,21 @@ pub trait Engine: Send + Sync + Debug + 'static {
 }
 
 /// A key and its value.
-pub type Pair = (Vec<u8>, Vec<u8>);
+pub type KeyValue = (Vec<u8>, Vec<u8>);
 
 /// The keyspaces of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Tree {
-    /// Vote, committed, purge mark, store format, the current snapshot's record.
+    /// The vote, the committed and last purged log IDs, the store format, and the record that
+    /// describes the current snapshot.
     Meta,
-    /// Log entries, in parts.
+    /// Log entries. A large entry is split across several keys.
     Log,
-    /// Snapshot chunks, in parts.
+    /// Snapshot chunks. A large chunk is split across several keys.
     Snapshot,
 }
 
-/// One change of one key.
+/// A change to a single key.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Write {
     Put {
@@ -80,8 +82,8 @@ pub enum Write {
 impl Tree {
     pub const ALL: [Self; 3] = [Self::Meta, Self::Log, Self::Snapshot];
 
-    /// Its place in [`Tree::ALL`], also on disks.
-    pub(crate) const fn number(self) -> usize {
+    /// The tree's index in [`Tree::ALL`]. Part of the on-disk format.
+    pub(crate) const fn index(self) -> usize {
         self as usize
     }
 
@@ -108,7 +110,7 @@ impl Write {
     }
 }
 
-/// Lengths instead of values: a batch may hold thousands of bytes.
+/// Prints the length of a value instead of its bytes, which may number in the thousands.
 impl Debug for Write {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,3 +1,5 @@
+//! Errors of the Raft store, and the recovery advice shown to operators when it is corrupt.
+
 use std::fmt::Display;
 
 use openraft::{AnyError, StorageError, StorageIOError};
@@ -12,74 +14,77 @@ pub const RECOVERY_ADVICE: &str = "Keep this node stopped; do not delete files f
     the only core or no majority can return, keep the directory, which may be the only copy, and \
     see \"A corrupt store\" in docs/operate.md";
 
-/// What went wrong with the store. The node stops on the first one: a Raft
-/// node that guesses what its disk holds is worse than a dead one.
+/// A store failure. The node stops on the first one, because a Raft node that is unsure what its
+/// disk holds can violate safety.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     #[error(
-        "could not {operation} {place}: {cause}; the node has to stop: \
-         check the disk, then start it again"
+        "could not {operation} {location}: {cause}; the node must stop: \
+         check the disk, then restart the node"
     )]
     Disk {
         operation: &'static str,
-        place: String,
+        location: String,
         cause: String,
     },
-    #[error("{place} is corrupt: {detail}. {advice}", advice = RECOVERY_ADVICE)]
-    Corrupt { place: String, detail: String },
+    #[error("{location} is corrupt: {detail}. {advice}", advice = RECOVERY_ADVICE)]
+    Corrupt { location: String, detail: String },
     #[error(
-        "{place} was written in format version {found}, this build knows up to {known}; \
-         nothing was changed: run the version that wrote it, or a later one"
+        "{location} was written in format version {found}, but this build supports only up to \
+         {supported}; nothing was changed: run the version that wrote it, or a later one"
     )]
     NewerFormat {
-        place: String,
+        location: String,
         found: u16,
-        known: u16,
+        supported: u16,
     },
     #[error(
-        "{place} has another layout than this build's; nothing was changed: run the build \
-         that wrote it"
+        "{location} has a layout that is incompatible with this build; nothing was changed: run \
+         the build that wrote it"
     )]
-    OtherLayout { place: String },
-    #[error("snapshot {snapshot} was refused, the state is untouched: {detail}")]
-    SnapshotRefused { snapshot: String, detail: String },
-    #[error("the state machine failed at {place}: {detail}")]
-    Machine { place: String, detail: String },
-    #[error("the I/O worker of the store has stopped")]
+    IncompatibleLayout { location: String },
+    #[error("snapshot {snapshot} was rejected and the state is unchanged: {detail}")]
+    SnapshotRejected { snapshot: String, detail: String },
+    #[error("the state machine failed at {location}: {detail}")]
+    Machine { location: String, detail: String },
+    #[error("the store's I/O worker has stopped")]
     Stopped,
 }
 
 impl StoreError {
-    /// A disk error; `place` is a path or a part of one, `operation` a verb.
-    pub fn disk(operation: &'static str, place: impl Display, cause: impl Display) -> Self {
+    /// Creates a disk error. `operation` is a verb such as "write"; `location` is a path or key.
+    pub fn disk(operation: &'static str, location: impl Display, cause: impl Display) -> Self {
         Self::Disk {
             operation,
-            place: place.to_string(),
+            location: location.to_string(),
             cause: cause.to_string(),
         }
     }
 
-    pub fn corrupt(place: impl Display, detail: impl Display) -> Self {
+    pub fn corrupt(location: impl Display, detail: impl Display) -> Self {
         Self::Corrupt {
-            place: place.to_string(),
+            location: location.to_string(),
             detail: detail.to_string(),
         }
     }
 
-    pub(crate) fn frame(place: impl Display, error: &FrameError) -> Self {
+    /// Converts a failure to decode the record at `location`.
+    pub(crate) fn from_frame_error(location: impl Display, error: &FrameError) -> Self {
         match error {
-            FrameError::NewerVersion { found, known, .. } => Self::NewerFormat {
-                place: place.to_string(),
+            FrameError::NewerVersion {
+                found, supported, ..
+            } => Self::NewerFormat {
+                location: location.to_string(),
                 found: *found,
-                known: *known,
+                supported: *supported,
             },
-            other => Self::corrupt(place, other),
+            other => Self::corrupt(location, other),
         }
     }
 
-    pub(crate) fn machine(place: impl Display, detail: impl Display) -> Self {
+    pub(crate) fn machine(location: impl Display, detail: impl Display) -> Self {
         Self::Machine {
-            place: place.to_string(),
+            location: location.to_string(),
             detail: detail.to_string(),
         }
     }
@@ -89,8 +94,8 @@ impl StoreError {
     }
 }
 
-/// openraft stops its node on any of these; which subject it prints does not
-/// matter, our text says more.
+/// openraft stops the node on any storage error, so all are reported as write errors. The wrapped
+/// message names the actual operation.
 impl From<StoreError> for StorageError<u64> {
     fn from(error: StoreError) -> Self {
         StorageIOError::write(AnyError::new(&error)).into()

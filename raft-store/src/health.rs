@@ -1,27 +1,29 @@
+//! Records the store's first error and notifies the tasks that wait for it.
+
 use tokio::sync::watch;
 
 use crate::StoreError;
 
-/// Remembers the first error of the store, so that the node can stop with it.
-/// Clones share one memory.
+/// Holds the first error of the store, which the node reports when it stops. Clones share the same
+/// state.
 #[derive(Clone, Debug)]
 pub struct StoreHealth {
-    first: watch::Sender<Option<StoreError>>,
+    first_error: watch::Sender<Option<StoreError>>,
 }
 
 impl StoreHealth {
     pub fn new() -> Self {
         Self {
-            first: watch::Sender::new(None),
+            first_error: watch::Sender::new(None),
         }
     }
 
-    /// Keeps `error` if it is the first one.
+    /// Records `error`, unless an earlier error is already recorded.
     pub fn fail(&self, error: &StoreError) {
-        self.first.send_if_modified(|first| {
-            let is_first = first.is_none();
+        self.first_error.send_if_modified(|slot| {
+            let is_first = slot.is_none();
             if is_first {
-                *first = Some(error.clone());
+                *slot = Some(error.clone());
             }
             is_first
         });
@@ -29,18 +31,18 @@ impl StoreHealth {
 
     /// The first error, if there was one.
     pub fn error(&self) -> Option<StoreError> {
-        self.first.borrow().clone()
+        self.first_error.borrow().clone()
     }
 
-    /// Waits until the store fails; for ever if it never does.
+    /// Waits until the store fails. Never completes while the store is healthy.
     pub async fn failed(&self) -> StoreError {
-        let mut receiver = self.first.subscribe();
+        let mut receiver = self.first_error.subscribe();
         loop {
             if let Some(error) = receiver.borrow_and_update().clone() {
                 return error;
             }
             if receiver.changed().await.is_err() {
-                // Can't be: `self` holds a sender.
+                // Unreachable: `self` holds a sender.
                 return StoreError::Stopped;
             }
         }

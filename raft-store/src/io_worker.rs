@@ -1,3 +1,8 @@
+//! The event loop that performs all writes of the Raft store, on a thread or as an async task.
+//!
+//! Queued jobs are collected into a write group that shares one sync (group commit). No job is
+//! acknowledged before that sync. Obsolete keys are deleted between groups.
+
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::{fmt, io, thread};
@@ -6,52 +11,52 @@ use quorate_model::mutant::{ActiveMutant, Mutant};
 use tokio::sync::mpsc;
 
 use crate::job::Job;
-use crate::log_reader::LogShared;
-use crate::recovery::Recovered;
-use crate::writer::{Round, Writer};
+use crate::log_reader::SharedLog;
+use crate::recovery::RecoveredState;
+use crate::writer::{WriteGroup, Writer};
 use crate::{Engine, StoreConfig, StoreTypes};
 
-/// A round takes at most this many jobs.
-const ROUND_JOBS: usize = 4096;
+/// Maximum number of jobs in one write group.
+const MAX_GROUP_JOBS: usize = 4096;
 
-/// Owns every write of the store. Takes all jobs that wait, writes what they
-/// want, syncs once, answers; ends when log and state machine are dropped.
+/// Performs every write of the store: takes the queued jobs, writes them, syncs once and
+/// acknowledges them. Exits when the log store and the state machine store are dropped.
 pub struct IoWorker<C: StoreTypes> {
     jobs: mpsc::Receiver<Job<C>>,
     writer: Writer<C>,
-    planted: ActiveMutant,
+    mutant: ActiveMutant,
 }
 
 impl<C: StoreTypes> IoWorker<C> {
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
         jobs: mpsc::Receiver<Job<C>>,
-        shared: Arc<LogShared<C>>,
-        recovered: &Recovered,
+        shared: Arc<SharedLog<C>>,
+        recovered: &RecoveredState,
         config: &StoreConfig,
     ) -> Self {
-        let log_end = recovered.last().map_or(0, |last| last.index + 1);
+        let log_end = recovered.last_log_id().map_or(0, |last| last.index + 1);
         Self {
             jobs,
-            writer: Writer::new(engine, shared, log_end, recovered.held()),
-            planted: config.planted,
+            writer: Writer::new(engine, shared, log_end, recovered.snapshot_last_log_id()),
+            mutant: config.mutant,
         }
     }
 
-    /// Production: a thread of its own, because writes and syncs block.
+    /// Runs the worker on a dedicated thread, because writes and syncs block. Used in production.
     pub fn run_on_thread(mut self) -> io::Result<JoinHandle<()>> {
         let run = move || {
             while let Some(job) = self.next_blocking() {
-                let mut round = self.gather(job);
-                self.writer.write(&mut round);
-                let needs_sync = round.needs_sync();
-                self.acknowledge_early(&mut round);
+                let mut group = self.collect_group(job);
+                self.writer.write(&mut group);
+                let needs_sync = group.needs_sync();
+                self.inject_ack_before_sync(&mut group);
                 if needs_sync {
                     self.writer.sync();
                 }
-                self.writer.finish(&mut round);
-                self.writer.sweep();
-                if self.is_room_to_gain() {
+                self.writer.complete_group(&mut group);
+                self.writer.run_pending_deletes();
+                if self.should_sync_deletes() {
                     self.writer.sync();
                 }
             }
@@ -62,57 +67,59 @@ impl<C: StoreTypes> IoWorker<C> {
             .spawn(run)
     }
 
-    /// The simulator: the same loop as a task. `pace` is awaited between a
-    /// write and its sync; a crash there loses what was not acknowledged.
-    pub async fn run_paced<F, Fut>(mut self, mut pace: F)
+    /// Runs the same loop as an async task, for the simulator. `before_sync` is awaited between a
+    /// write and its sync; a crash at that point loses only unacknowledged writes.
+    pub async fn run_paced<F, Fut>(mut self, mut before_sync: F)
     where
         F: FnMut() -> Fut,
         Fut: Future<Output = ()>,
     {
-        while let Some(job) = self.next().await {
-            let mut round = self.gather(job);
-            self.writer.write(&mut round);
-            let needs_sync = round.needs_sync();
-            self.acknowledge_early(&mut round);
+        while let Some(job) = self.next_async().await {
+            let mut group = self.collect_group(job);
+            self.writer.write(&mut group);
+            let needs_sync = group.needs_sync();
+            self.inject_ack_before_sync(&mut group);
             if needs_sync {
-                pace().await;
+                before_sync().await;
                 self.writer.sync();
             }
-            self.writer.finish(&mut round);
-            self.writer.sweep();
-            if self.is_room_to_gain() {
-                pace().await;
+            self.writer.complete_group(&mut group);
+            self.writer.run_pending_deletes();
+            if self.should_sync_deletes() {
+                before_sync().await;
                 self.writer.sync();
             }
         }
         self.writer.close();
     }
 
-    /// What was removed frees its room at the next sync, and nobody may ask for one: with a full disk,
-    /// there is nothing to write.
-    fn is_room_to_gain(&self) -> bool {
-        self.jobs.is_empty() && self.writer.has_swept()
+    /// Whether to sync only to reclaim the space of deleted keys. Space is freed at the next sync,
+    /// and on a full disk no job may arrive to trigger one.
+    fn should_sync_deletes(&self) -> bool {
+        self.jobs.is_empty() && self.writer.has_unsynced_deletes()
     }
 
-    /// Waits for a job; `Some(None)` is background work, `None` the end.
+    /// Waits for work. Returns `Some(None)` if there is only background work, and `None` once all
+    /// senders are gone.
     fn next_blocking(&mut self) -> Option<Option<Job<C>>> {
         if self.writer.has_work() {
-            return self.next_ready();
+            return self.try_next();
         }
         self.jobs.blocking_recv().map(Some)
     }
 
-    async fn next(&mut self) -> Option<Option<Job<C>>> {
+    async fn next_async(&mut self) -> Option<Option<Job<C>>> {
         if self.writer.has_work() {
-            // Background work must not keep other tasks from their turn.
+            // Yield so that background work does not starve other tasks.
             tokio::task::yield_now().await;
-            return self.next_ready();
+            return self.try_next();
         }
         self.jobs.recv().await.map(Some)
     }
 
-    fn next_ready(&mut self) -> Option<Option<Job<C>>> {
-        if let Some(job) = self.writer.released() {
+    /// Like `next_blocking`, but does not wait. Previously deferred jobs come first.
+    fn try_next(&mut self) -> Option<Option<Job<C>>> {
+        if let Some(job) = self.writer.pop_ready_job() {
             return Some(Some(job));
         }
         match self.jobs.try_recv() {
@@ -122,24 +129,29 @@ impl<C: StoreTypes> IoWorker<C> {
         }
     }
 
-    fn gather(&mut self, first: Option<Job<C>>) -> Round<C> {
-        let mut round = Round::new();
-        let mut next = first;
-        let mut taken = 0;
-        while let Some(job) = next {
-            self.writer.take(&mut round, job);
-            taken += 1;
-            if taken == ROUND_JOBS || round.is_full() {
+    /// Builds a write group from `first` and the jobs that are ready now, up to the group limits.
+    fn collect_group(&mut self, first: Option<Job<C>>) -> WriteGroup<C> {
+        let mut group = WriteGroup::new();
+        let mut next_job = first;
+        let mut job_count = 0;
+        while let Some(job) = next_job {
+            self.writer.add_job(&mut group, job);
+            job_count += 1;
+            if job_count == MAX_GROUP_JOBS || group.is_full() {
                 break;
             }
-            next = self.writer.released().or_else(|| self.jobs.try_recv().ok());
+            next_job = self
+                .writer
+                .pop_ready_job()
+                .or_else(|| self.jobs.try_recv().ok());
         }
-        round
+        group
     }
 
-    fn acknowledge_early(&mut self, round: &mut Round<C>) {
-        if self.planted.is(Mutant::AckBeforeSync) {
-            self.writer.finish(round);
+    /// Mutation testing only: acknowledges the group before it is synced.
+    fn inject_ack_before_sync(&mut self, group: &mut WriteGroup<C>) {
+        if self.mutant.is(Mutant::AckBeforeSync) {
+            self.writer.complete_group(group);
         }
     }
 }

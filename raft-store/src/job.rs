@@ -1,45 +1,48 @@
+//! The requests that the Raft log and snapshot stores send to the I/O worker, which performs all
+//! disk writes.
+
 use openraft::LogId;
 use openraft::storage::LogFlushed;
 use tokio::sync::oneshot;
 
 use crate::{StoreError, StoreTypes, Tree, Write};
 
-/// What the I/O worker is asked to do; done strictly in order, except where a
-/// variant says otherwise.
+/// A request to the I/O worker. Jobs run in order unless a variant says otherwise.
 pub(crate) enum Job<C: StoreTypes> {
-    /// Log entries up to `last`. `callback` only after the sync.
+    /// Appends the log entries `first_index..=last_index`. `callback` is called after the sync.
     Append {
         writes: Vec<Write>,
-        first: u64,
-        last: u64,
+        first_index: u64,
+        last_index: u64,
         callback: LogFlushed<C>,
     },
-    /// A vote, a group of snapshot chunks. `done` only after the sync.
-    Durable {
+    /// Writes a vote or some snapshot chunks. `done` is signalled after the sync.
+    WriteSynced {
         writes: Vec<Write>,
         done: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// The record that makes a snapshot the current one. `done` only after
-    /// the sync; purges up to `covers` may be carried out from then on.
+    /// Writes the record that makes a snapshot current. `done` is signalled after the sync, and
+    /// from then on the log may be purged up to `last_log_id`.
     CommitSnapshot {
         writes: Vec<Write>,
-        covers: Option<LogId<u64>>,
+        last_log_id: Option<LogId<u64>>,
         done: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// Removes the entries from `since` to the end, the last one first, so
-    /// that a crash leaves no hole. `done` only after the sync.
+    /// Removes the entries from index `since` onwards, newest first so that a crash leaves no gap.
+    /// `done` is signalled after the sync.
     Truncate {
         since: u64,
         done: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// Marks the log as purged, then removes the entries up to `upto` in
-    /// slices, in the background. Waits until a durable snapshot holds them:
-    /// openraft purges before the snapshot it installs is stored.
-    Purge { upto: LogId<u64> },
-    /// Removes a range of keys in slices, in the background.
-    Sweep(RangeDelete),
-    /// A snapshot could not be installed: the node is about to stop.
-    Abandon { error: StoreError },
+    /// Records `up_to` as purged, then deletes the entries up to it in the background. Deferred
+    /// until a durable snapshot covers them, because openraft purges before the snapshot it is
+    /// installing has been stored.
+    Purge { up_to: LogId<u64> },
+    /// Deletes a range of keys incrementally, in the background.
+    DeleteRange(RangeDelete),
+    /// Fails all deferred and future jobs after a snapshot could not be installed. The node is
+    /// about to stop.
+    Abort { error: StoreError },
 }
 
 /// A range of keys to remove, in ascending order.

@@ -1,4 +1,5 @@
-//! Where everything lies in the engine.
+//! Key layout of the Raft store's three trees (keyspaces). Large values are split into numbered
+//! *parts*, and each snapshot is identified by a local *sequence* number. Widths are in bytes.
 //!
 //! ```text
 //! meta      "format" "vote" "committed" "purged" "snapshot"
@@ -15,16 +16,15 @@ pub(crate) const SNAPSHOT: &[u8] = b"snapshot";
 const PART_BYTES: usize = 2;
 const LOG_KEY_BYTES: usize = 8 + PART_BYTES;
 
-/// The bound above every key of the trees `Log` and `Snapshot`: their keys are
-/// shorter, and none of their numbers gets that far.
-pub(crate) const END: &[u8] = &[0xff; 16];
+/// A range bound greater than every key in the `Log` and `Snapshot` trees.
+pub(crate) const UPPER_BOUND: &[u8] = &[0xff; 16];
 
-/// Prefix of all parts of the entry at `index`; also a bound between entries.
+/// Prefix of all parts of the entry at `index`. Also usable as a range bound.
 pub(crate) fn log(index: u64) -> Vec<u8> {
     index.to_be_bytes().to_vec()
 }
 
-/// Prefix of all chunks of one snapshot; also a bound between snapshots.
+/// Prefix of all chunks of one snapshot. Also usable as a range bound.
 pub(crate) fn snapshot(sequence: u64) -> Vec<u8> {
     sequence.to_be_bytes().to_vec()
 }
@@ -36,7 +36,7 @@ pub(crate) fn chunk(sequence: u64, chunk: u32) -> Vec<u8> {
     key
 }
 
-/// The key of one part of the value that lies under `prefix`.
+/// Key of one part of the value stored under `prefix`.
 pub(crate) fn part(prefix: &[u8], part: u16) -> Vec<u8> {
     let mut key = Vec::with_capacity(prefix.len() + PART_BYTES);
     key.extend_from_slice(prefix);
@@ -44,7 +44,7 @@ pub(crate) fn part(prefix: &[u8], part: u16) -> Vec<u8> {
     key
 }
 
-/// Entry index and part of a log key.
+/// Splits a log key into its entry index and part number.
 pub(crate) fn parse_log(key: &[u8]) -> Option<(u64, u16)> {
     let key: &[u8; LOG_KEY_BYTES] = key.try_into().ok()?;
     let (index, part) = key.split_first_chunk::<8>()?;
@@ -58,22 +58,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_sort_like_their_numbers_and_parse_back() {
+    fn keys_sort_numerically_and_round_trip() {
         let mut keys = Vec::new();
         for index in [0, 1, 255, 256, u64::MAX >> 1] {
-            for number in [0, 1, 300] {
-                let key = part(&log(index), number);
-                assert_eq!(parse_log(&key), Some((index, number)));
+            for part_number in [0, 1, 300] {
+                let key = part(&log(index), part_number);
+                assert_eq!(parse_log(&key), Some((index, part_number)));
                 keys.push(key);
             }
         }
         assert!(keys.is_sorted());
-        assert!(keys.last().unwrap().as_slice() < END);
-        assert!(part(&chunk(u64::MAX >> 1, 9), 3).as_slice() < END);
+        assert!(keys.last().unwrap().as_slice() < UPPER_BOUND);
+        assert!(part(&chunk(u64::MAX >> 1, 9), 3).as_slice() < UPPER_BOUND);
     }
 
     #[test]
-    fn foreign_keys_are_not_parsed() {
+    fn parse_log_rejects_wrong_length() {
         for length in (0..20).filter(|length| *length != LOG_KEY_BYTES) {
             assert_eq!(parse_log(&vec![0; length]), None);
         }

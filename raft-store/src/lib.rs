@@ -1,17 +1,27 @@
-//! The disk under the Raft group: openraft's log and snapshots on an ordered
-//! key-value engine, durable for real.
+//! Durable storage for a Raft group: openraft's log, vote and snapshots on top of an ordered
+//! key-value [`Engine`].
 //!
 //! ```text
-//! openraft ── LogStore ───────────┐                    ┌─ SledEngine: the cluster's state
-//!          └─ StateMachineStore ──┴─ jobs ─ IoWorker ──┼─ SegmentEngine: messages
-//!                   │                         │          └─ any other Engine: the simulator
-//!                   │                         │
-//!                Machine             one write, one sync, then the answers
+//! openraft ─┬─ LogStore ──────────┬─ jobs ─ IoWorker ─┬─ SledEngine: cluster state
+//!           └─ StateMachineStore ─┘                   ├─ SegmentEngine: message log
+//!                      │                              └─ other engines: tests, simulator
+//!                   Machine
 //! ```
 //!
-//! One worker owns every write: it takes all jobs that wait, writes them as
-//! they came, syncs once, and only then answers. [`open`] repairs what a crash
-//! left behind and refuses what it does not know.
+//! A single [`IoWorker`] performs all writes. It drains the job queue, writes the jobs in order,
+//! syncs once, and only then acknowledges them. [`open`] cleans up after a crash and rejects stores
+//! that are corrupt or in an unknown format.
+//!
+//! # Modules
+//!
+//! - Log: `log_store`, `log_reader`, `log_cache`, `payload`.
+//! - State machine and snapshots: `machine`, `state_machine_store`, `snapshot_*`, `meter`.
+//! - Write path: `job`, `io_worker`, `writer`, `batches`.
+//! - Storage format: `keys`, `record`, `parts`.
+//! - Startup: `open`, `recovery`.
+//! - Engines: `engine`, `sled_*`, `segments`, `memory_engine`, and the helpers `disk` and
+//!   `watermark`.
+//! - Shared types: `config`, `error`, `health`, `types`.
 
 mod batches;
 mod config;
@@ -39,7 +49,7 @@ mod segments;
 mod sled_digest;
 mod sled_disk;
 mod sled_engine;
-mod sled_watch;
+mod sled_watchdog;
 mod snapshot_builder;
 mod snapshot_file;
 mod snapshot_store;
@@ -49,7 +59,7 @@ mod watermark;
 mod writer;
 
 pub use config::{Offload, StoreConfig};
-pub use engine::{Engine, Pair, Tree, Write};
+pub use engine::{Engine, KeyValue, Tree, Write};
 pub use error::{RECOVERY_ADVICE, StoreError};
 pub use health::StoreHealth;
 pub use io_worker::IoWorker;

@@ -1,3 +1,5 @@
+//! In-memory cache of the newest Raft log entries, bounded by count and size.
+
 use std::collections::VecDeque;
 
 use openraft::Entry;
@@ -6,18 +8,18 @@ use crate::StoreTypes;
 
 /// The newest log entries, contiguous up to the end of the log.
 ///
-/// Entries that the engine does not hold yet are never dropped, so whatever
-/// is not here can be read from the engine.
+/// An entry is never evicted before it is written to the storage engine, so any entry that is not
+/// cached can be read from the engine.
 #[derive(Debug)]
 pub(crate) struct LogCache<C: StoreTypes> {
-    entries: VecDeque<Cached<C>>,
+    entries: VecDeque<CachedEntry<C>>,
     bytes: usize,
     limits: CacheLimits,
-    /// Entries below this index are in the engine.
+    /// Entries below this index have been written to the engine.
     written_end: u64,
 }
 
-/// How much stays here after the engine holds it.
+/// Size limits of the cache. Unwritten entries may exceed them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CacheLimits {
     pub(crate) entries: usize,
@@ -25,7 +27,7 @@ pub(crate) struct CacheLimits {
 }
 
 #[derive(Debug)]
-struct Cached<C: StoreTypes> {
+struct CachedEntry<C: StoreTypes> {
     entry: Entry<C>,
     bytes: usize,
 }
@@ -40,8 +42,8 @@ impl<C: StoreTypes> LogCache<C> {
         }
     }
 
-    /// The index of the oldest entry here.
-    pub(crate) fn first(&self) -> Option<u64> {
+    /// The index of the oldest cached entry.
+    pub(crate) fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|cached| cached.entry.log_id.index)
     }
 
@@ -49,30 +51,33 @@ impl<C: StoreTypes> LogCache<C> {
         self.entries.back().map(|cached| &cached.entry)
     }
 
-    /// `bytes` is the entry's size on disk. The caller has checked that the
-    /// entry follows the last one.
+    /// Appends `entry`, which must directly follow the last one. `bytes` is its size on disk.
     pub(crate) fn push(&mut self, entry: Entry<C>, bytes: usize) {
         if let Some(last) = self.last() {
             let (last, next) = (last.log_id.index, entry.log_id.index);
-            assert!(next == last + 1, "entry {next} can't follow {last}");
+            assert!(
+                next == last + 1,
+                "entry {next} does not follow entry {last}"
+            );
         }
         self.bytes += bytes;
-        self.entries.push_back(Cached { entry, bytes });
+        self.entries.push_back(CachedEntry { entry, bytes });
     }
 
-    /// The engine holds all entries up to `index` now.
-    pub(crate) fn written(&mut self, index: u64) {
+    /// Records that the engine holds all entries up to and including `index`, and evicts written
+    /// entries while the cache exceeds its limits.
+    pub(crate) fn mark_written(&mut self, index: u64) {
         self.written_end = self.written_end.max(index + 1);
-        while self.is_over() && self.first() < Some(self.written_end) {
+        while self.exceeds_limits() && self.first_index() < Some(self.written_end) {
             self.pop_front();
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn exceeds_limits(&self) -> bool {
         self.entries.len() > self.limits.entries || self.bytes > self.limits.bytes
     }
 
-    /// Forgets the entries from `index` on.
+    /// Removes the entries from `index` onwards.
     pub(crate) fn truncate(&mut self, index: u64) {
         while self.last().is_some_and(|entry| entry.log_id.index >= index) {
             if let Some(cached) = self.entries.pop_back() {
@@ -82,22 +87,25 @@ impl<C: StoreTypes> LogCache<C> {
         self.written_end = self.written_end.min(index);
     }
 
-    /// Forgets the entries up to `index`.
+    /// Removes the entries up to and including `index`.
     pub(crate) fn purge(&mut self, index: u64) {
-        while self.first().is_some_and(|first| first <= index) {
+        while self
+            .first_index()
+            .is_some_and(|first_index| first_index <= index)
+        {
             self.pop_front();
         }
         self.written_end = self.written_end.max(index + 1);
     }
 
-    /// The entries from `from` to `to` (exclusive) that are here.
+    /// Returns the cached entries with indexes in `from..to`.
     pub(crate) fn range(&self, from: u64, to: u64) -> Vec<Entry<C>> {
-        let Some(first) = self.first() else {
+        let Some(first_index) = self.first_index() else {
             return Vec::new();
         };
-        let skip = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
-        let wanted = self.entries.iter().map(|cached| &cached.entry).skip(skip);
-        wanted
+        let skip = usize::try_from(from.saturating_sub(first_index)).unwrap_or(usize::MAX);
+        let entries = self.entries.iter().map(|cached| &cached.entry).skip(skip);
+        entries
             .take_while(|entry| entry.log_id.index < to)
             .cloned()
             .collect()
@@ -122,7 +130,7 @@ mod tests {
         bytes: 1_000,
     };
 
-    fn cache_of(range: std::ops::Range<u64>, bytes: usize) -> LogCache<GoldenTypes> {
+    fn cache_with(range: std::ops::Range<u64>, bytes: usize) -> LogCache<GoldenTypes> {
         let mut cache = LogCache::new(LIMITS, range.start);
         for index in range {
             let entry = Entry {
@@ -135,21 +143,25 @@ mod tests {
     }
 
     #[test]
-    fn small_entries_are_bounded_by_their_number_and_large_ones_by_their_bytes() {
-        for (bytes, kept) in [(1, 10), (100, 10), (200, 5), (2_000, 0)] {
-            let mut cache = cache_of(0..100, bytes);
-            cache.written(99);
-            assert_eq!(cache.entries.len(), kept, "of {bytes} bytes");
-            assert_eq!(cache.bytes, kept * bytes);
+    fn cache_is_bounded_by_count_and_size() {
+        for (bytes, expected_len) in [(1, 10), (100, 10), (200, 5), (2_000, 0)] {
+            let mut cache = cache_with(0..100, bytes);
+            cache.mark_written(99);
+            assert_eq!(
+                cache.entries.len(),
+                expected_len,
+                "entries of {bytes} bytes"
+            );
+            assert_eq!(cache.bytes, expected_len * bytes);
         }
     }
 
     #[test]
-    fn what_the_engine_does_not_hold_stays_whatever_it_takes() {
-        let mut cache = cache_of(0..100, 2_000);
-        assert_eq!(cache.first(), Some(0));
-        cache.written(39);
-        assert_eq!(cache.first(), Some(40));
+    fn unwritten_entries_are_never_evicted() {
+        let mut cache = cache_with(0..100, 2_000);
+        assert_eq!(cache.first_index(), Some(0));
+        cache.mark_written(39);
+        assert_eq!(cache.first_index(), Some(40));
         assert_eq!(cache.range(0, 100).len(), 60);
     }
 }

@@ -1,3 +1,8 @@
+//! Read path of the Raft log, and the in-memory log state shared by readers and the writer.
+//!
+//! Recent entries come from the cache and older ones from the storage engine. An appended entry is
+//! readable at once, even before it is synced.
+
 use std::fmt;
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
@@ -9,22 +14,22 @@ use openraft::{Entry, LogId, OptionalSend, RaftLogReader, StorageError, Vote};
 use crate::log_cache::LogCache;
 use crate::{Engine, StoreError, StoreHealth, StoreTypes, Tree, keys, parts, record};
 
-/// Replication gets at most this many bytes at once.
-const READ_LIMIT_BYTES: usize = 4 << 20;
+/// Maximum size of the entries returned by one read for replication.
+const MAX_REPLICATION_READ_BYTES: usize = 4 << 20;
 
-/// Reads the log; one for every replication task. It does not keep the I/O
-/// worker alive.
+/// A read handle to the log; each replication task has one. It does not keep the I/O worker alive.
 pub struct LogReader<C: StoreTypes> {
-    shared: Arc<LogShared<C>>,
+    shared: Arc<SharedLog<C>>,
 }
 
-/// The log as everybody sees it: what was appended counts, synced or not.
-pub(crate) struct LogShared<C: StoreTypes> {
+/// Log state shared by the log store, its readers and the I/O worker.
+pub(crate) struct SharedLog<C: StoreTypes> {
     engine: Arc<dyn Engine>,
     health: StoreHealth,
     state: Mutex<LogView<C>>,
 }
 
+/// The current state of the log, including changes that are not durable yet.
 #[derive(Debug)]
 pub(crate) struct LogView<C: StoreTypes> {
     pub(crate) vote: Option<Vote<u64>>,
@@ -32,18 +37,19 @@ pub(crate) struct LogView<C: StoreTypes> {
     pub(crate) purged: Option<LogId<u64>>,
     /// The first index that can be read.
     pub(crate) first_index: u64,
-    /// The last entry, or the purge mark if there is none.
+    /// The ID of the last entry, or the last purged ID if the log is empty.
     pub(crate) last: Option<LogId<u64>>,
     pub(crate) cache: LogCache<C>,
 }
 
 impl<C: StoreTypes> LogView<C> {
+    /// One past the index of the last entry.
     pub(crate) fn end_index(&self) -> u64 {
         self.last.map_or(0, |last| last.index + 1)
     }
 }
 
-impl<C: StoreTypes> LogShared<C> {
+impl<C: StoreTypes> SharedLog<C> {
     pub(crate) fn new(engine: Arc<dyn Engine>, health: StoreHealth, view: LogView<C>) -> Self {
         let state = Mutex::new(view);
         Self {
@@ -57,25 +63,29 @@ impl<C: StoreTypes> LogShared<C> {
         &self.health
     }
 
-    /// Nothing that can panic runs under the lock, and a half-done change
-    /// would be no worse than the panic that left it.
+    /// Ignores poisoning: nothing under the lock is expected to panic, and a partial update would
+    /// be no worse than the panic that caused it.
     pub(crate) fn lock(&self) -> MutexGuard<'_, LogView<C>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The entries from `from` to `to` (exclusive), ending early when they
-    /// would exceed `limit_bytes`, but never before the first one.
+    /// Reads the entries in `from..to`. Stops early rather than exceed `max_bytes`, but the first
+    /// entry is returned whatever its size.
     pub(crate) fn read(
         &self,
         from: u64,
         to: u64,
-        limit_bytes: usize,
+        max_bytes: usize,
     ) -> Result<Vec<Entry<C>>, StoreError> {
         let (engine_from, engine_to, cached) = {
             let view = self.lock();
             let from = from.max(view.first_index);
             let to = to.min(view.end_index());
-            let cached_from = view.cache.first().unwrap_or(to).clamp(from, to.max(from));
+            let cached_from = view
+                .cache
+                .first_index()
+                .unwrap_or(to)
+                .clamp(from, to.max(from));
             (from, cached_from, view.cache.range(cached_from, to))
         };
         let mut entries = Vec::new();
@@ -85,14 +95,14 @@ impl<C: StoreTypes> LogShared<C> {
                 continue;
             };
             bytes += length;
-            if bytes > limit_bytes && !entries.is_empty() {
+            if bytes > max_bytes && !entries.is_empty() {
                 return Ok(entries);
             }
             entries.push(entry);
         }
         for entry in cached {
             bytes += payload_bytes(&entry);
-            if bytes > limit_bytes && !entries.is_empty() {
+            if bytes > max_bytes && !entries.is_empty() {
                 return Ok(entries);
             }
             entries.push(entry);
@@ -100,20 +110,22 @@ impl<C: StoreTypes> LogShared<C> {
         Ok(entries)
     }
 
-    /// One entry from the engine, and its length there; `None` if it was
-    /// purged or truncated since the caller looked.
+    /// Reads one entry and its stored size from the engine. Returns `None` if the entry was purged
+    /// or truncated concurrently.
     fn read_entry(&self, index: u64) -> Result<Option<(Entry<C>, usize)>, StoreError> {
-        let read = read_entry(self.engine.as_ref(), index);
-        if read.is_err() {
+        let result = read_entry(self.engine.as_ref(), index);
+        if result.is_err() {
             let view = self.lock();
             if index < view.first_index || index >= view.end_index() {
                 return Ok(None);
             }
         }
-        read.map(Some).inspect_err(|error| self.health.fail(error))
+        result
+            .map(Some)
+            .inspect_err(|error| self.health.fail(error))
     }
 
-    /// The log id at `index`, which is in the log or is the purge mark.
+    /// Returns the log ID at `index` if that entry is in the log or is the last purged one.
     pub(crate) fn log_id(&self, index: u64) -> Result<Option<LogId<u64>>, StoreError> {
         let purged = self.lock().purged;
         if let Some(purged) = purged
@@ -126,20 +138,20 @@ impl<C: StoreTypes> LogShared<C> {
     }
 }
 
-/// One entry of the log in `engine`, and its length there.
+/// Reads and decodes the entry at `index` from `engine`, and returns it with its stored size.
 pub(crate) fn read_entry<C: StoreTypes>(
     engine: &dyn Engine,
     index: u64,
 ) -> Result<(Entry<C>, usize), StoreError> {
-    let place = || format!("log entry {index}");
+    let location = || format!("log entry {index}");
     let bytes = parts::get(engine, Tree::Log, &keys::log(index))?;
-    let bytes = bytes.ok_or_else(|| StoreError::corrupt(place(), "it is missing"))?;
-    let entry: Entry<C> =
-        record::decode_entry(&bytes).map_err(|error| StoreError::frame(place(), &error))?;
+    let bytes = bytes.ok_or_else(|| StoreError::corrupt(location(), "it is missing"))?;
+    let entry: Entry<C> = record::decode_entry(&bytes)
+        .map_err(|error| StoreError::from_frame_error(location(), &error))?;
     if entry.log_id.index != index {
-        let found = entry.log_id.index;
-        let detail = format!("the entry in its place is number {found}");
-        return Err(StoreError::corrupt(place(), detail));
+        let found_index = entry.log_id.index;
+        let detail = format!("its key holds entry {found_index} instead");
+        return Err(StoreError::corrupt(location(), detail));
     }
     Ok((entry, bytes.len()))
 }
@@ -151,8 +163,8 @@ fn payload_bytes<C: StoreTypes>(entry: &Entry<C>) -> usize {
     }
 }
 
-/// `range` as first index and end (exclusive).
-pub(crate) fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+/// Converts `range` to an inclusive start and an exclusive end.
+pub(crate) fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(index) => *index,
         Bound::Excluded(index) => index.saturating_add(1),
@@ -167,24 +179,24 @@ pub(crate) fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 impl<C: StoreTypes> LogReader<C> {
-    pub(crate) fn new(shared: Arc<LogShared<C>>) -> Self {
+    pub(crate) fn new(shared: Arc<SharedLog<C>>) -> Self {
         Self { shared }
     }
 
-    /// What the entries from `from` to `to` (exclusive) carry, by their numbers; those that carry
-    /// nothing are left out. It ends early when it would exceed `limit_bytes`, but never before
-    /// the first one, and where entries have been purged meanwhile.
+    /// Returns the index and payload of the entries in `from..to`, skipping blank and membership
+    /// entries. Stops at the first entry that has been purged. Also stops rather than exceed
+    /// `max_bytes`, but the first entry is read whatever its size.
     pub fn payloads(
         &self,
         from: u64,
         to: u64,
-        limit_bytes: usize,
+        max_bytes: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        let entries = self.shared.read(from, to, limit_bytes)?;
-        let in_sequence = (from..)
+        let entries = self.shared.read(from, to, max_bytes)?;
+        let contiguous = (from..)
             .zip(entries)
             .take_while(|(index, entry)| entry.log_id.index == *index);
-        let payloads = in_sequence.filter_map(|(index, entry)| match entry.payload {
+        let payloads = contiguous.filter_map(|(index, entry)| match entry.payload {
             openraft::EntryPayload::Normal(payload) => Some((index, payload.0)),
             openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => None,
         });
@@ -209,7 +221,7 @@ impl<C: StoreTypes> RaftLogReader<C> for LogReader<C> {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry<C>>, StorageError<u64>> {
-        let (from, to) = bounds(&range);
+        let (from, to) = half_open_bounds(&range);
         Ok(self.shared.read(from, to, usize::MAX)?)
     }
 
@@ -218,6 +230,6 @@ impl<C: StoreTypes> RaftLogReader<C> for LogReader<C> {
         from: u64,
         to: u64,
     ) -> Result<Vec<Entry<C>>, StorageError<u64>> {
-        Ok(self.shared.read(from, to, READ_LIMIT_BYTES)?)
+        Ok(self.shared.read(from, to, MAX_REPLICATION_READ_BYTES)?)
     }
 }

@@ -1,3 +1,8 @@
+//! Implementation of openraft's `RaftLogStorage`.
+//!
+//! Log changes update the shared in-memory state at once and are queued, in the same order, for the
+//! I/O worker to persist. Votes, appends and truncations are acknowledged only after a sync.
+
 use std::fmt;
 use std::fmt::Debug;
 use std::ops::RangeBounds;
@@ -9,16 +14,15 @@ use quorate_model::mutant::Mutant;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::job::Job;
-use crate::log_reader::LogShared;
+use crate::log_reader::SharedLog;
 use crate::{
     LogReader, StoreConfig, StoreError, StoreHealth, StoreMeter, StoreTypes, Tree, Write, keys,
     parts, record,
 };
 
-/// openraft's log: changes are visible to readers at once, and go to the I/O
-/// worker in the same order to become durable.
+/// The Raft log and vote storage handed to openraft.
 pub struct LogStore<C: StoreTypes> {
-    shared: Arc<LogShared<C>>,
+    shared: Arc<SharedLog<C>>,
     reader: LogReader<C>,
     jobs: mpsc::Sender<Job<C>>,
     meter: StoreMeter,
@@ -27,7 +31,7 @@ pub struct LogStore<C: StoreTypes> {
 
 impl<C: StoreTypes> LogStore<C> {
     pub(crate) fn new(
-        shared: Arc<LogShared<C>>,
+        shared: Arc<SharedLog<C>>,
         jobs: mpsc::Sender<Job<C>>,
         meter: StoreMeter,
         config: StoreConfig,
@@ -41,30 +45,30 @@ impl<C: StoreTypes> LogStore<C> {
         }
     }
 
-    /// Tells of the first error of the store.
+    /// Returns a handle that reports the store's first error.
     pub fn health(&self) -> StoreHealth {
         self.shared.health().clone()
     }
 
-    /// For whoever reads what is committed.
+    /// Returns a handle for reading log entries outside openraft.
     pub fn reader(&self) -> LogReader<C> {
         self.reader.clone()
     }
 
-    /// Sizes for the snapshot policy.
+    /// Returns the size counters used to decide when to take a snapshot.
     pub fn meter(&self) -> StoreMeter {
         self.meter.clone()
     }
 
-    /// The newest log id known to be committed, as stored.
+    /// The newest log ID known to be committed, as recovered at startup or saved since.
     pub fn committed(&self) -> Option<LogId<u64>> {
         self.shared.lock().committed
     }
 
     async fn send(&self, job: Job<C>) -> Result<(), StoreError> {
-        let sent = self.jobs.send(job).await;
-        // The worker goes away only after it failed or with the node.
-        sent.map_err(|_| self.shared.health().error().unwrap_or(StoreError::Stopped))
+        let result = self.jobs.send(job).await;
+        // The worker exits only after a failure or when the node shuts down.
+        result.map_err(|_| self.shared.health().error().unwrap_or(StoreError::Stopped))
     }
 
     async fn send_and_wait(
@@ -77,9 +81,12 @@ impl<C: StoreTypes> LogStore<C> {
             .unwrap_or_else(|_| Err(self.shared.health().error().unwrap_or(StoreError::Stopped)))
     }
 
-    /// Takes the entries into the log's memory and encodes them for the disk.
-    fn accept(&self, entries: impl Iterator<Item = Entry<C>>) -> Result<Accepted, StoreError> {
-        let mut accepted = Accepted::default();
+    /// Adds the entries to the in-memory log and encodes them as engine writes.
+    fn stage_entries(
+        &self,
+        entries: impl Iterator<Item = Entry<C>>,
+    ) -> Result<StagedAppend, StoreError> {
+        let mut staged = StagedAppend::default();
         for entry in entries {
             let log_id = entry.log_id;
             if self
@@ -88,21 +95,22 @@ impl<C: StoreTypes> LogStore<C> {
                 .purged
                 .is_some_and(|purged| purged.index >= log_id.index)
             {
-                // Applied and purged already; it can't be stored any more.
+                // Already applied and purged, so it must not be stored.
                 continue;
             }
             let bytes = record::encode_entry(&entry);
             let prefix = keys::log(log_id.index);
-            parts::put(&mut accepted.writes, Tree::Log, &prefix, &bytes)?;
-            accepted.range = match accepted.range {
+            parts::put(&mut staged.writes, Tree::Log, &prefix, &bytes)?;
+            staged.index_range = match staged.index_range {
                 None => Some((log_id.index, log_id.index)),
-                Some((first, _)) => Some((first, log_id.index)),
+                Some((first_index, _)) => Some((first_index, log_id.index)),
             };
             let mut view = self.shared.lock();
             if let Some(last) = view.last
                 && log_id.index != last.index + 1
             {
-                let detail = format!("entry {log_id} was to follow {last}");
+                let detail =
+                    format!("appended entry {log_id} does not follow the last entry {last}");
                 return Err(StoreError::corrupt("the log", detail));
             }
             if view.first_index >= view.end_index() {
@@ -111,20 +119,21 @@ impl<C: StoreTypes> LogStore<C> {
             view.last = Some(log_id);
             view.cache.push(entry, bytes.len());
         }
-        Ok(accepted)
+        Ok(staged)
     }
 
-    fn forgets_votes(&self) -> bool {
-        self.config.planted.is(Mutant::ForgetVote)
+    /// Whether mutation testing has injected the bug that skips persisting votes.
+    fn is_forget_vote_mutant(&self) -> bool {
+        self.config.mutant.is(Mutant::ForgetVote)
     }
 }
 
-/// Entries on their way to the disk.
+/// Encoded entries that are ready to be sent to the I/O worker.
 #[derive(Default)]
-struct Accepted {
+struct StagedAppend {
     writes: Vec<Write>,
-    /// First and last index.
-    range: Option<(u64, u64)>,
+    /// The first and last index, or `None` if there is nothing to write.
+    index_range: Option<(u64, u64)>,
 }
 
 fn put_meta(key: &[u8], value: Vec<u8>) -> Write {
@@ -181,10 +190,10 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        if !self.forgets_votes() {
+        if !self.is_forget_vote_mutant() {
             let writes = vec![put_meta(keys::VOTE, record::encode_vote(vote))];
             let (done, synced) = oneshot::channel();
-            self.send_and_wait(Job::Durable { writes, done }, synced)
+            self.send_and_wait(Job::WriteSynced { writes, done }, synced)
                 .await?;
         }
         self.shared.lock().vote = Some(*vote);
@@ -195,8 +204,8 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
         Ok(self.shared.lock().vote)
     }
 
-    /// Never goes back: what was once known to be committed stays so. Nobody
-    /// waits for it, so the writer notes it on the disk with its next sync.
+    /// The committed log ID never decreases. It need not be durable on return, so the I/O worker
+    /// persists it with its next sync.
     async fn save_committed(
         &mut self,
         committed: Option<LogId<u64>>,
@@ -219,18 +228,18 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
         I: IntoIterator<Item = Entry<C>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let accepted = self
-            .accept(entries.into_iter())
+        let staged = self
+            .stage_entries(entries.into_iter())
             .inspect_err(|error| self.shared.health().fail(error))?;
-        let Some((first, last)) = accepted.range else {
+        let Some((first_index, last_index)) = staged.index_range else {
             callback.log_io_completed(Ok(()));
             return Ok(());
         };
-        let writes = accepted.writes;
+        let writes = staged.writes;
         let job = Job::Append {
             writes,
-            first,
-            last,
+            first_index,
+            last_index,
             callback,
         };
         Ok(self.send(job).await?)
@@ -256,22 +265,22 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
             .await?)
     }
 
-    /// Visible at once; on the disk later, see [`Job::Purge`].
-    async fn purge(&mut self, upto: LogId<u64>) -> Result<(), StorageError<u64>> {
+    /// Takes effect for readers at once, and on disk later; see [`Job::Purge`].
+    async fn purge(&mut self, up_to: LogId<u64>) -> Result<(), StorageError<u64>> {
         {
             let mut view = self.shared.lock();
-            if view.purged >= Some(upto) {
+            if view.purged >= Some(up_to) {
                 return Ok(());
             }
-            view.purged = Some(upto);
-            view.first_index = view.first_index.max(upto.index + 1);
-            // By index: what was there may be of a later term and yet shorter,
-            // and then it conflicts with what was committed.
-            if view.last.is_none_or(|last| last.index <= upto.index) {
-                view.last = Some(upto);
+            view.purged = Some(up_to);
+            view.first_index = view.first_index.max(up_to.index + 1);
+            // Compare indexes, not log IDs: the old log may have a later term and still be shorter,
+            // in which case it conflicts with the committed log.
+            if view.last.is_none_or(|last| last.index <= up_to.index) {
+                view.last = Some(up_to);
             }
-            view.cache.purge(upto.index);
+            view.cache.purge(up_to.index);
         }
-        Ok(self.send(Job::Purge { upto }).await?)
+        Ok(self.send(Job::Purge { up_to }).await?)
     }
 }

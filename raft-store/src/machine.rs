@@ -1,60 +1,69 @@
+//! The [`Machine`] trait, which an application implements to have Raft log entries applied to its
+//! state and to take and restore snapshots of it.
+
 use std::any::Any;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use openraft::AppDataResponse;
 
-/// The replicated state that the log is applied to. It lives in memory; on a
-/// start it is restored from the newest snapshot and the log after it.
+/// The replicated state machine. It lives in memory and is rebuilt at startup from the newest
+/// snapshot and the log entries after it.
 pub trait Machine: Send + Sync + 'static {
+    /// The result of applying one entry.
     type Reply: AppDataResponse;
-    /// A state apart from the machine.
+    /// A state that is detached from the machine, such as one decoded from a snapshot.
     type State: Send + 'static;
 
-    /// Applies one entry. An error means that the entry can't be read, which
-    /// stops the node; commands that are merely refused are a `Reply`.
+    /// Applies one entry. An error means that the entry cannot be decoded, and stops the node. A
+    /// command that is merely rejected is reported in the `Reply`.
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Self::Reply, MachineError>;
 
-    /// Takes note of a blank entry, or of a membership on the way to another.
+    /// Advances past a blank entry or a joint (transitional) membership entry.
     fn skip(&mut self, index: u64) -> Self::Reply;
 
-    /// Takes note of a membership entry: these are all voters from now on, which
-    /// they may have been before.
-    fn note_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> Self::Reply;
+    /// Applies a non-joint membership entry. `voters` is the complete voter set, and may be
+    /// unchanged.
+    fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> Self::Reply;
 
-    /// A point-in-time copy in O(1); encoded later, off the apply path.
+    /// Takes a point-in-time copy in O(1). It is encoded later, off the apply path.
     fn capture(&self) -> Capture;
 
-    /// Whether [`capture`](Self::capture) may later give the state as it is now. Asked after
-    /// each entry.
-    fn is_landmark(&self) -> bool {
+    /// Whether a later call to [`capture`](Self::capture) may return the state as it is now. Called
+    /// after each entry. Only machines whose snapshots lag behind the newest entry need this.
+    fn is_snapshot_point(&self) -> bool {
         false
     }
 
-    /// Reads the state after the entry `last` out of a snapshot; chunks that hold
-    /// another are refused. May take long: readers of the machine go on meanwhile.
-    fn restore(&self, last: Option<u64>, chunks: &[Bytes]) -> Result<Self::State, MachineError>;
+    /// Decodes a snapshot, and fails unless it holds the state after entry `last_index`. May be
+    /// slow, so it runs without blocking readers of the machine.
+    fn restore(
+        &self,
+        last_index: Option<u64>,
+        chunks: &[Bytes],
+    ) -> Result<Self::State, MachineError>;
 
-    /// Takes a restored state over and hands back the one before: dropping it may
-    /// take long as well.
+    /// Installs a restored state and returns the previous one, so that the caller can drop it,
+    /// which may be slow, outside the lock.
     fn replace(&mut self, restored: Self::State) -> Self::State;
 }
 
-/// What a snapshot is made of.
+/// A point-in-time copy of the state, from which a snapshot is built.
 pub struct Capture {
-    pub image: Box<dyn SnapshotEncoder>,
-    /// The entry after which the state was like that, a landmark; none if that is the newest.
-    pub after: Option<u64>,
+    pub encoder: Box<dyn SnapshotEncoder>,
+    /// The last entry reflected in the copy, which must be one for which
+    /// [`Machine::is_snapshot_point`] returned true. `None` means the newest applied entry.
+    pub last_index: Option<u64>,
 }
 
-/// A state at one point in time, encoded piece by piece.
+/// Encodes a point-in-time copy of the state, chunk by chunk.
 pub trait SnapshotEncoder: Send + 'static {
-    /// The next chunk, about 100 KiB unless a single row is larger; `None` at the
-    /// end.
+    /// Returns the next chunk, or `None` when finished. A chunk is about 100 KiB unless a single
+    /// row is larger.
     fn next_chunk(&mut self) -> Option<Vec<u8>>;
 }
 
-/// Why the state machine can't go on.
+/// An entry or snapshot that the state machine cannot process.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
 pub struct MachineError {
@@ -69,22 +78,23 @@ impl MachineError {
     }
 }
 
-/// A machine whose kind of state nobody has to know: openraft is built once for all of them.
-pub(crate) trait AnyMachine<R>: Send + Sync {
+/// [`Machine`] with its `State` type erased, so that openraft is monomorphised only once for all
+/// machines.
+pub(crate) trait DynMachine<R>: Send + Sync {
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<R, MachineError>;
     fn skip(&mut self, index: u64) -> R;
-    fn note_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> R;
+    fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> R;
     fn capture(&self) -> Capture;
-    fn is_landmark(&self) -> bool;
+    fn is_snapshot_point(&self) -> bool;
     fn restore(
         &self,
-        last: Option<u64>,
+        last_index: Option<u64>,
         chunks: &[Bytes],
     ) -> Result<Box<dyn Any + Send>, MachineError>;
     fn replace(&mut self, restored: Box<dyn Any + Send>) -> Box<dyn Any + Send>;
 }
 
-impl<M: Machine> AnyMachine<M::Reply> for M {
+impl<M: Machine> DynMachine<M::Reply> for M {
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<M::Reply, MachineError> {
         Machine::apply(self, index, payload)
     }
@@ -93,31 +103,31 @@ impl<M: Machine> AnyMachine<M::Reply> for M {
         Machine::skip(self, index)
     }
 
-    fn note_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> M::Reply {
-        Machine::note_voters(self, index, voters)
+    fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> M::Reply {
+        Machine::apply_voters(self, index, voters)
     }
 
     fn capture(&self) -> Capture {
         Machine::capture(self)
     }
 
-    fn is_landmark(&self) -> bool {
-        Machine::is_landmark(self)
+    fn is_snapshot_point(&self) -> bool {
+        Machine::is_snapshot_point(self)
     }
 
     fn restore(
         &self,
-        last: Option<u64>,
+        last_index: Option<u64>,
         chunks: &[Bytes],
     ) -> Result<Box<dyn Any + Send>, MachineError> {
-        let restored = Machine::restore(self, last, chunks)?;
+        let restored = Machine::restore(self, last_index, chunks)?;
         Ok(Box::new(restored))
     }
 
     fn replace(&mut self, restored: Box<dyn Any + Send>) -> Box<dyn Any + Send> {
         match restored.downcast() {
             Ok(restored) => Box::new(Machine::replace(self, *restored)),
-            Err(_) => panic!("the state of another machine"),
+            Err(_) => panic!("the restored state belongs to a different machine type"),
         }
     }
 }

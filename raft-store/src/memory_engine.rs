@@ -1,27 +1,30 @@
+//! An in-memory storage engine for tests that can simulate crashes, power loss and disk errors.
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::{Engine, Pair, StoreError, Tree, Write};
+use crate::{Engine, KeyValue, StoreError, Tree, Write};
 
-/// An engine in memory for tests: it knows written from synced, so a test can
-/// lose what was not synced, and it can be told to fail.
+/// An in-memory engine for tests. It tracks written and synced data separately, so that a test can
+/// discard unsynced writes, and it can inject errors.
 #[derive(Default)]
 pub struct MemoryEngine {
     state: Mutex<State>,
 }
 
-type Pairs = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
+type Contents = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
 
 #[derive(Default)]
 struct State {
-    pairs: Pairs,
-    synced: Pairs,
-    writes: u64,
-    syncs: u64,
-    /// What there was after each batch, if anybody wants to know.
-    moments: Option<Vec<Pairs>>,
+    current: Contents,
+    /// The contents as of the last sync.
+    synced: Contents,
+    write_count: u64,
+    sync_count: u64,
+    /// The contents after each batch, if recording is enabled.
+    history: Option<Vec<Contents>>,
     failure: Option<StoreError>,
 }
 
@@ -30,44 +33,44 @@ impl MemoryEngine {
         Self::default()
     }
 
-    /// What a power loss now would leave.
+    /// Returns the engine that a power loss would leave now: only the synced writes.
     pub fn after_power_loss(&self) -> Self {
         let synced = self.lock().synced.clone();
-        Self::with_pairs(synced)
+        Self::with_contents(synced)
     }
 
-    /// What a crash of the process now would leave: everything written.
+    /// Returns the engine that a process crash would leave now: all writes.
     pub fn after_crash(&self) -> Self {
-        let pairs = self.lock().pairs.clone();
-        Self::with_pairs(pairs)
+        let contents = self.lock().current.clone();
+        Self::with_contents(contents)
     }
 
-    /// From now on the engine keeps what there is after each batch.
-    pub fn keep_moments(&self) {
-        self.lock().moments = Some(Vec::new());
+    /// Starts recording the contents after each batch, for [`Self::crash_states`].
+    pub fn record_crash_states(&self) {
+        self.lock().history = Some(Vec::new());
     }
 
-    /// What a crash between any two batches would have left.
-    pub fn moments(&self) -> Vec<Self> {
-        let moments = self.lock().moments.clone().unwrap_or_default();
-        moments.into_iter().map(Self::with_pairs).collect()
+    /// Returns one engine per recorded batch, as a crash right after that batch would leave it.
+    pub fn crash_states(&self) -> Vec<Self> {
+        let history = self.lock().history.clone().unwrap_or_default();
+        history.into_iter().map(Self::with_contents).collect()
     }
 
-    /// From now on every write and sync answers `error`.
+    /// Makes every later write and sync fail with `error`.
     pub fn fail_with(&self, error: StoreError) {
         self.lock().failure = Some(error);
     }
 
-    /// How often `write` and `sync` were called.
-    pub fn calls(&self) -> (u64, u64) {
+    /// Returns the number of successful `write` and `sync` calls.
+    pub fn call_counts(&self) -> (u64, u64) {
         let state = self.lock();
-        (state.writes, state.syncs)
+        (state.write_count, state.sync_count)
     }
 
-    fn with_pairs(pairs: Pairs) -> Self {
+    fn with_contents(contents: Contents) -> Self {
         let state = State {
-            synced: pairs.clone(),
-            pairs,
+            synced: contents.clone(),
+            current: contents,
             ..State::default()
         };
         Self {
@@ -81,7 +84,7 @@ impl MemoryEngine {
 }
 
 impl State {
-    fn check(&self) -> Result<(), StoreError> {
+    fn check_failure(&self) -> Result<(), StoreError> {
         self.failure.clone().map_or(Ok(()), Err)
     }
 }
@@ -89,31 +92,33 @@ impl State {
 impl Engine for MemoryEngine {
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
         let mut state = self.lock();
-        state.check()?;
-        state.writes += 1;
+        state.check_failure()?;
+        state.write_count += 1;
         for write in batch {
             match write {
-                Write::Put { tree, key, value } => state.pairs.insert((tree, key), value),
-                Write::Remove { tree, key } => state.pairs.remove(&(tree, key)),
+                Write::Put { tree, key, value } => state.current.insert((tree, key), value),
+                Write::Remove { tree, key } => state.current.remove(&(tree, key)),
             };
         }
-        let State { pairs, moments, .. } = &mut *state;
-        if let Some(moments) = moments {
-            moments.push(pairs.clone());
+        let State {
+            current, history, ..
+        } = &mut *state;
+        if let Some(history) = history {
+            history.push(current.clone());
         }
         Ok(())
     }
 
     fn sync(&self) -> Result<(), StoreError> {
         let mut state = self.lock();
-        state.check()?;
-        state.syncs += 1;
-        state.synced = state.pairs.clone();
+        state.check_failure()?;
+        state.sync_count += 1;
+        state.synced = state.current.clone();
         Ok(())
     }
 
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        Ok(self.lock().pairs.get(&(tree, key.to_vec())).cloned())
+        Ok(self.lock().current.get(&(tree, key.to_vec())).cloned())
     }
 
     fn range(
@@ -122,22 +127,25 @@ impl Engine for MemoryEngine {
         from: &[u8],
         to: &[u8],
         limit: usize,
-    ) -> Result<Vec<Pair>, StoreError> {
+    ) -> Result<Vec<KeyValue>, StoreError> {
         if from >= to {
             return Ok(Vec::new());
         }
         let from = Bound::Included((tree, from.to_vec()));
         let to = Bound::Excluded((tree, to.to_vec()));
         let state = self.lock();
-        let pairs = state.pairs.range((from, to)).take(limit);
+        let pairs = state.current.range((from, to)).take(limit);
         Ok(pairs
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect())
     }
 
-    fn last(&self, tree: Tree) -> Result<Option<Pair>, StoreError> {
+    fn last(&self, tree: Tree) -> Result<Option<KeyValue>, StoreError> {
         let state = self.lock();
-        let mut pairs = state.pairs.iter().filter(|((found, _), _)| *found == tree);
+        let mut pairs = state
+            .current
+            .iter()
+            .filter(|((pair_tree, _), _)| *pair_tree == tree);
         Ok(pairs
             .next_back()
             .map(|((_, key), value)| (key.clone(), value.clone())))
@@ -146,10 +154,10 @@ impl Engine for MemoryEngine {
 
 impl fmt::Debug for MemoryEngine {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pairs = self.lock().pairs.len();
+        let pair_count = self.lock().current.len();
         formatter
             .debug_struct("MemoryEngine")
-            .field("pairs", &pairs)
+            .field("pairs", &pair_count)
             .finish()
     }
 }

@@ -1,16 +1,18 @@
+//! Counters that track how much Raft log has been applied since the last snapshot.
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Sizes that the snapshot policy needs: take a snapshot when the log outgrew
+/// Log and snapshot sizes for the snapshot policy, which takes a snapshot when the log has outgrown
 /// the state. Clones share the counters.
 #[derive(Clone, Debug, Default)]
 pub struct StoreMeter {
     counters: Arc<Counters>,
 }
 
-/// Positions only grow: a snapshot that becomes durable late, after one that
-/// was captured later, takes nothing off twice.
+/// `applied_*` counts all entries applied since startup, and `covered_*` those included in a
+/// snapshot. Both only grow, so snapshots that finish out of order are not subtracted twice.
 #[derive(Debug, Default)]
 struct Counters {
     applied_bytes: AtomicU64,
@@ -20,7 +22,7 @@ struct Counters {
     snapshot_bytes: AtomicU64,
 }
 
-/// How much log was applied since the start.
+/// The amount of log applied since startup, at some point in time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MeterPosition {
     bytes: u64,
@@ -31,26 +33,26 @@ impl StoreMeter {
     /// Bytes of log applied since the newest snapshot was captured.
     pub fn log_bytes_since_snapshot(&self) -> u64 {
         let counters = &self.counters;
-        difference(&counters.applied_bytes, &counters.covered_bytes)
+        uncovered(&counters.applied_bytes, &counters.covered_bytes)
     }
 
     /// Entries applied since the newest snapshot was captured.
     pub fn log_entries_since_snapshot(&self) -> u64 {
         let counters = &self.counters;
-        difference(&counters.applied_entries, &counters.covered_entries)
+        uncovered(&counters.applied_entries, &counters.covered_entries)
     }
 
-    /// Bytes of the newest snapshot, 0 without one.
+    /// Size of the newest snapshot in bytes, or 0 if there is none.
     pub fn snapshot_bytes(&self) -> u64 {
         self.counters.snapshot_bytes.load(Relaxed)
     }
 
-    pub(crate) fn add_applied(&self, bytes: u64) {
+    pub(crate) fn record_applied(&self, bytes: u64) {
         self.counters.applied_bytes.fetch_add(bytes, Relaxed);
         self.counters.applied_entries.fetch_add(1, Relaxed);
     }
 
-    /// Where a snapshot captured now would reach.
+    /// The position that a snapshot captured now would cover.
     pub(crate) fn position(&self) -> MeterPosition {
         MeterPosition {
             bytes: self.counters.applied_bytes.load(Relaxed),
@@ -58,9 +60,9 @@ impl StoreMeter {
         }
     }
 
-    /// A snapshot captured at `position` was stored; `snapshot_bytes` is the
-    /// size of the one that is current since.
-    pub(crate) fn snapshot_taken(&self, position: MeterPosition, snapshot_bytes: u64) {
+    /// Records that a snapshot captured at `position` has been stored. `snapshot_bytes` is the size
+    /// of the snapshot that is now current, which may be a newer one.
+    pub(crate) fn record_snapshot(&self, position: MeterPosition, snapshot_bytes: u64) {
         let MeterPosition { bytes, entries } = position;
         self.counters.covered_bytes.fetch_max(bytes, Relaxed);
         self.counters.covered_entries.fetch_max(entries, Relaxed);
@@ -68,9 +70,9 @@ impl StoreMeter {
     }
 }
 
-fn difference(applied: &AtomicU64, covered: &AtomicU64) -> u64 {
+fn uncovered(applied: &AtomicU64, covered: &AtomicU64) -> u64 {
     let covered = covered.load(Relaxed);
-    // Saturating: the two are not read at one moment.
+    // Saturate, because the two counters are not read atomically.
     applied.load(Relaxed).saturating_sub(covered)
 }
 
@@ -79,16 +81,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlapping_snapshots_take_nothing_off_twice() {
+    fn overlapping_snapshots_are_not_subtracted_twice() {
         let meter = StoreMeter::default();
-        let apply = |entries| (0..entries).for_each(|_| meter.add_applied(10));
+        let apply = |entries| (0..entries).for_each(|_| meter.record_applied(10));
         apply(100);
-        let built = meter.position();
+        let build_position = meter.position();
         apply(10);
-        let installed = meter.position();
-        meter.snapshot_taken(installed, 5000);
+        let install_position = meter.position();
+        meter.record_snapshot(install_position, 5000);
         apply(50);
-        meter.snapshot_taken(built, 5000);
+        meter.record_snapshot(build_position, 5000);
         assert_eq!(meter.log_entries_since_snapshot(), 50);
         assert_eq!(meter.log_bytes_since_snapshot(), 500);
         assert_eq!(meter.snapshot_bytes(), 5000);

@@ -1,27 +1,28 @@
+//! Entry point of the crate: recovers a Raft store from its engine and wires up the log store, the
+//! state machine store and the I/O worker.
+
 use std::sync::{Arc, RwLock};
 
 use tokio::sync::mpsc;
 
 use crate::log_cache::{CacheLimits, LogCache};
-use crate::log_reader::{LogShared, LogView};
-use crate::machine::AnyMachine;
-use crate::recovery::Recovered;
+use crate::log_reader::{LogView, SharedLog};
+use crate::machine::DynMachine;
+use crate::recovery::RecoveredState;
 use crate::snapshot_store::{SnapshotStore, StoredSnapshot};
-use crate::state_machine_store::{Applied, SharedMachine};
+use crate::state_machine_store::{AppliedState, SharedMachine};
 use crate::{
     Engine, IoWorker, LogStore, Machine, StateMachineStore, StoreConfig, StoreError, StoreHealth,
     StoreMeter, StoreTypes, recovery, state_machine_store,
 };
 
-/// The three parts of an opened store: the log, the state machine, and the
-/// worker that has to run for both.
+/// An opened store: the log, the state machine, and the I/O worker that both depend on.
 pub type OpenedStore<C> = (LogStore<C>, StateMachineStore<C>, IoWorker<C>);
 
-/// Opens the store in `engine`: checks it, removes what a crash left behind,
-/// and restores `machine` from the newest snapshot. openraft then applies the
-/// log after it, up to the stored commit.
+/// Opens the store in `engine`: validates it, cleans up after a crash, and restores `machine` from
+/// the newest snapshot. openraft then re-applies the later entries up to the stored commit index.
 ///
-/// Nothing is acknowledged before the worker runs.
+/// No write is acknowledged until the returned worker runs.
 pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     engine: Arc<dyn Engine>,
     machine: Arc<RwLock<M>>,
@@ -31,25 +32,25 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     let recovered = recovery::recover::<C>(engine.as_ref())?;
     let health = StoreHealth::new();
     let meter = StoreMeter::default();
-    let stored = recovered.snapshot.clone().map(|record| {
+    let current_snapshot = recovered.snapshot.clone().map(|record| {
         let snapshot = StoredSnapshot::new(Arc::clone(&engine), record);
         Arc::new(snapshot)
     });
-    let applied = match &stored {
+    let applied = match &current_snapshot {
         Some(snapshot) => {
-            restore(snapshot, &*machine)?;
-            meter.snapshot_taken(meter.position(), snapshot.bytes());
-            Applied::from_meta(&snapshot.meta())
+            restore_snapshot(snapshot, &*machine)?;
+            meter.record_snapshot(meter.position(), snapshot.total_bytes());
+            AppliedState::from_meta(&snapshot.meta())
         }
-        None => Applied::default(),
+        None => AppliedState::default(),
     };
-    let (sender, jobs) = mpsc::channel(config.queue_jobs.max(1));
-    let view = view(&recovered, &config);
-    let shared = LogShared::new(Arc::clone(&engine), health.clone(), view);
+    let (sender, receiver) = mpsc::channel(config.queue_capacity.max(1));
+    let view = initial_log_view(&recovered, &config);
+    let shared = SharedLog::new(Arc::clone(&engine), health.clone(), view);
     let shared = Arc::new(shared);
     let worker = IoWorker::new(
         Arc::clone(&engine),
-        jobs,
+        receiver,
         Arc::clone(&shared),
         &recovered,
         &config,
@@ -58,8 +59,8 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
         engine,
         sender.clone(),
         health,
-        config.snapshot_group_bytes,
-        stored,
+        config.snapshot_sync_bytes,
+        current_snapshot,
     );
     let machine = StateMachineStore::new(
         machine,
@@ -75,8 +76,8 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     ))
 }
 
-fn view<C: StoreTypes>(recovered: &Recovered, config: &StoreConfig) -> LogView<C> {
-    let last = recovered.last();
+fn initial_log_view<C: StoreTypes>(recovered: &RecoveredState, config: &StoreConfig) -> LogView<C> {
+    let last = recovered.last_log_id();
     let end = last.map_or(0, |last| last.index + 1);
     let purged_end = recovered.purged.map_or(0, |purged| purged.index + 1);
     let limits = CacheLimits {
@@ -93,21 +94,24 @@ fn view<C: StoreTypes>(recovered: &Recovered, config: &StoreConfig) -> LogView<C
     }
 }
 
-/// Verifies the snapshot chunk by chunk and hands it to the machine.
-fn restore<R>(
+/// Verifies the snapshot's digest and loads the snapshot into the machine.
+fn restore_snapshot<R>(
     snapshot: &Arc<StoredSnapshot>,
-    machine: &RwLock<dyn AnyMachine<R>>,
+    machine: &RwLock<dyn DynMachine<R>>,
 ) -> Result<(), StoreError> {
     let file = crate::SnapshotFile::stored(Arc::clone(snapshot));
     let chunks = file.chunks()?;
-    let verified = crate::SnapshotFile::received(chunks, file.digest());
-    let place = || format!("snapshot {}", snapshot.meta().snapshot_id);
-    if !verified.verify()? {
-        let detail = "its chunks are not what its digest says";
-        return Err(StoreError::corrupt(place(), detail));
+    let loaded = crate::SnapshotFile::with_digest(chunks, file.digest());
+    let location = || format!("snapshot {}", snapshot.meta().snapshot_id);
+    if !loaded.verify()? {
+        let detail = "its chunks do not match its digest";
+        return Err(StoreError::corrupt(location(), detail));
     }
-    let last = snapshot.meta().last_log_id.map(|last| last.index);
-    let chunks = verified.chunks()?;
-    let restored = state_machine_store::restore(machine, last, &chunks)?;
-    restored.map_err(|error| StoreError::machine(place(), error))
+    let last_index = snapshot
+        .meta()
+        .last_log_id
+        .map(|last_index| last_index.index);
+    let chunks = loaded.chunks()?;
+    let restored = state_machine_store::restore_machine(machine, last_index, &chunks)?;
+    restored.map_err(|error| StoreError::machine(location(), error))
 }

@@ -1,60 +1,65 @@
-//! Large values are stored in parts. sled moves a page that grows beyond a
-//! quarter of its segment to a file of its own, and a page holds up to 16
-//! values (a few more before it is split): the parts are small enough that
-//! this never happens, see [`PART_LIMIT`].
+//! Stores a large value as several small *parts* under consecutive keys.
+//!
+//! sled moves a page larger than a quarter of its segment size to a separate blob file, which it
+//! never syncs. A page holds about 16 values, so limiting each to [`MAX_PART_BYTES`] avoids blob
+//! files.
 
 use crate::{Engine, StoreError, Tree, Write, keys};
 
-/// No part is longer. 24 of them (a page of 16, one that is being added, and
-/// 7 more for pages being merged) are below a quarter of sled's segment.
-pub(crate) const PART_LIMIT: usize = 8 << 10;
+/// Maximum size of a part. 24 parts (a full page of 16, one being inserted, and 7 more while pages
+/// are merged) stay below a quarter of a sled segment.
+pub(crate) const MAX_PART_BYTES: usize = 8 << 10;
 
-/// No value has more parts: 64 MiB, far above entries and chunks.
-const PARTS_LIMIT: u16 = ((64 << 20) / PART_LIMIT) as u16;
+/// Maximum number of parts per value. This allows 64 MiB, far more than any log entry or snapshot
+/// chunk.
+const MAX_PARTS: u16 = ((64 << 20) / MAX_PART_BYTES) as u16;
 
-/// Adds the writes that store `bytes` under `prefix`. The first part is written last: a
-/// crash in between leaves a value that is not there, and never half of one.
+/// Appends the writes that store `bytes` under `prefix`. Part 0 is written last, so after a crash
+/// the value is either complete or absent.
 pub(crate) fn put(
     writes: &mut Vec<Write>,
     tree: Tree,
     prefix: &[u8],
     bytes: &[u8],
 ) -> Result<(), StoreError> {
-    let count = u16::try_from(bytes.len().div_ceil(PART_LIMIT)).ok();
-    let Some(count) = count.filter(|count| *count <= PARTS_LIMIT) else {
-        let limit = usize::from(PARTS_LIMIT) * PART_LIMIT;
+    let count = u16::try_from(bytes.len().div_ceil(MAX_PART_BYTES)).ok();
+    let Some(count) = count.filter(|count| *count <= MAX_PARTS) else {
+        let max_bytes = usize::from(MAX_PARTS) * MAX_PART_BYTES;
         return Err(StoreError::disk(
             "write",
             format!("{tree}/{prefix:02x?}"),
-            format!("{} bytes are more than the {limit} that fit", bytes.len()),
+            format!(
+                "a value of {} bytes exceeds the limit of {max_bytes} bytes",
+                bytes.len()
+            ),
         ));
     };
-    for (number, piece) in (0..count).zip(bytes.chunks(PART_LIMIT)).rev() {
+    for (part_number, part) in (0..count).zip(bytes.chunks(MAX_PART_BYTES)).rev() {
         writes.push(Write::Put {
             tree,
-            key: keys::part(prefix, number),
-            value: piece.to_vec(),
+            key: keys::part(prefix, part_number),
+            value: part.to_vec(),
         });
     }
     Ok(())
 }
 
-/// Reads back what [`put`] stored; `None` if there is nothing under `prefix`.
-/// Missing parts are found by the checksum of the value, not here.
+/// Reads a value stored by [`put`], or `None` if its first part is absent. Other missing parts are
+/// detected later, by the value's checksum.
 pub(crate) fn get(
     engine: &dyn Engine,
     tree: Tree,
     prefix: &[u8],
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    // Most values have one part: ask for it alone first.
+    // Most values have a single part, so try a point lookup before a range scan.
     let Some(mut bytes) = engine.get(tree, &keys::part(prefix, 0))? else {
         return Ok(None);
     };
-    if bytes.len() == PART_LIMIT {
+    if bytes.len() == MAX_PART_BYTES {
         let from = keys::part(prefix, 1);
         let to = keys::part(prefix, u16::MAX);
-        for (_, piece) in engine.range(tree, &from, &to, PARTS_LIMIT.into())? {
-            bytes.extend_from_slice(&piece);
+        for (_, part) in engine.range(tree, &from, &to, MAX_PARTS.into())? {
+            bytes.extend_from_slice(&part);
         }
     }
     Ok(Some(bytes))
@@ -65,18 +70,18 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
     use crate::MemoryEngine;
-    use crate::batches::weight;
+    use crate::batches::write_cost;
 
     #[test]
-    fn values_of_every_size_come_back() {
+    fn values_of_all_sizes_round_trip() {
         let engine = MemoryEngine::new();
         for (index, length) in [
             0,
             1,
-            PART_LIMIT - 1,
-            PART_LIMIT,
-            PART_LIMIT + 1,
-            2 * PART_LIMIT,
+            MAX_PART_BYTES - 1,
+            MAX_PART_BYTES,
+            MAX_PART_BYTES + 1,
+            2 * MAX_PART_BYTES,
             (8 << 20) + 7,
         ]
         .into_iter()
@@ -86,19 +91,23 @@ mod tests {
             let prefix = keys::log(index as u64);
             let mut writes = Vec::new();
             put(&mut writes, Tree::Log, &prefix, &bytes).unwrap();
-            assert!(writes.iter().all(|write| weight(write) <= PART_LIMIT));
+            assert!(
+                writes
+                    .iter()
+                    .all(|write| write_cost(write) <= MAX_PART_BYTES)
+            );
             for write in writes {
                 assert_eq!(get(&engine, Tree::Log, &prefix).unwrap(), None);
                 engine.write(vec![write]).unwrap();
             }
-            let found = get(&engine, Tree::Log, &prefix).unwrap();
-            assert_eq!(found, (length > 0).then_some(bytes));
+            let actual = get(&engine, Tree::Log, &prefix).unwrap();
+            assert_eq!(actual, (length > 0).then_some(bytes));
         }
     }
 
     #[test]
-    fn absurd_sizes_are_refused() {
-        let bytes = vec![0; usize::from(PARTS_LIMIT) * PART_LIMIT + 1];
+    fn oversized_value_is_rejected() {
+        let bytes = vec![0; usize::from(MAX_PARTS) * MAX_PART_BYTES + 1];
         let mut writes = Vec::new();
         put(&mut writes, Tree::Log, b"prefix", &bytes).unwrap_err();
         assert!(writes.is_empty());

@@ -1,8 +1,10 @@
+//! The application data carried by a Raft log entry.
+
 use std::fmt;
 
 use bytes::Bytes;
 
-/// What a log entry carries: one encoded batch, opaque to the store.
+/// The payload of a log entry: one encoded batch of commands, opaque to the store.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Payload(pub Bytes);
 
@@ -22,7 +24,7 @@ impl From<Vec<u8>> for Payload {
     }
 }
 
-/// The length only: openraft logs entries, and batches are large.
+/// Prints only the length, because openraft logs entries and payloads can be large.
 impl fmt::Debug for Payload {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Payload({} bytes)", self.0.len())

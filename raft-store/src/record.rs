@@ -1,7 +1,8 @@
-//! The records on disk. openraft's types have no stable byte form, so each has
-//! a mirror here; the layouts are frozen by the golden files in `tests/golden`.
-//! A changed layout is a new version of its format, and the old one stays
-//! readable.
+//! On-disk records of the Raft store and their encoding.
+//!
+//! openraft's types have no stable encoding, so each is mirrored by a record type here. The golden
+//! files in `tests/golden` freeze the layouts: changing one requires a new format version, and the
+//! old version must stay readable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +17,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{Payload, StoreTypes};
 
+// The magic bytes and current format version of each kind of record.
 pub(crate) const STORE: Format = Format::new(*b"QSTO", 1);
 pub(crate) const VOTE: Format = Format::new(*b"QVOT", 1);
 pub(crate) const COMMITTED: Format = Format::new(*b"QCOM", 1);
@@ -24,9 +26,10 @@ pub(crate) const LOG: Format = Format::new(*b"QLOG", 1);
 pub(crate) const SNAPSHOT: Format = Format::new(*b"QSNM", 1);
 pub(crate) const CHUNK: Format = Format::new(*b"QSNC", 1);
 
-/// The arrangement of trees and keys; grows when `keys` changes.
-pub(crate) const LAYOUT: u16 = 1;
+/// Version of the tree and key layout. Increment it when the `keys` module changes.
+pub(crate) const LAYOUT_VERSION: u16 = 1;
 
+/// Identifies the layout version that the store was written with.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StoreRecord {
     pub(crate) layout: u16,
@@ -47,7 +50,9 @@ pub(crate) struct VoteRecord {
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MembershipRecord {
+    /// The voter sets: one normally, two during joint consensus.
     configs: Vec<Vec<u64>>,
+    /// All members, including learners.
     nodes: Vec<u64>,
 }
 
@@ -64,13 +69,13 @@ pub(crate) struct EntryRecord {
     payload: PayloadRecord,
 }
 
-/// The current snapshot; writing this record is what makes it current.
+/// Describes the current snapshot. Writing this record is what makes a snapshot current.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotRecord {
-    /// Where its chunks lie.
+    /// The local sequence number that prefixes the keys of the snapshot's chunks.
     pub(crate) sequence: u64,
-    pub(crate) chunks: u32,
-    pub(crate) bytes: u64,
+    pub(crate) chunk_count: u32,
+    pub(crate) total_bytes: u64,
     pub(crate) digest: u128,
     snapshot_id: String,
     last_log_id: Option<LogIdRecord>,
@@ -142,14 +147,14 @@ impl SnapshotRecord {
     pub(crate) fn new(
         meta: &SnapshotMeta<u64, EmptyNode>,
         sequence: u64,
-        chunks: u32,
-        bytes: u64,
+        chunk_count: u32,
+        total_bytes: u64,
         digest: u128,
     ) -> Self {
         Self {
             sequence,
-            chunks,
-            bytes,
+            chunk_count,
+            total_bytes,
             digest,
             snapshot_id: meta.snapshot_id.clone(),
             last_log_id: meta.last_log_id.map(LogIdRecord::from),
@@ -175,11 +180,11 @@ pub(crate) fn encode_entry<C: StoreTypes>(entry: &Entry<C>) -> Vec<u8> {
         EntryPayload::Membership(membership) => PayloadRecord::Membership(membership.into()),
     };
     let log_id = entry.log_id.into();
-    frame::seal(LOG, &EntryRecord { log_id, payload })
+    frame::encode(LOG, &EntryRecord { log_id, payload })
 }
 
 pub(crate) fn decode_entry<C: StoreTypes>(bytes: &[u8]) -> Result<Entry<C>, FrameError> {
-    let record: EntryRecord = frame::open(LOG, bytes)?;
+    let record: EntryRecord = frame::decode(LOG, bytes)?;
     let payload = match record.payload {
         PayloadRecord::Blank => EntryPayload::Blank,
         PayloadRecord::Normal(bytes) => EntryPayload::Normal(Payload(Bytes::from(bytes))),
@@ -190,17 +195,17 @@ pub(crate) fn decode_entry<C: StoreTypes>(bytes: &[u8]) -> Result<Entry<C>, Fram
 }
 
 pub(crate) fn encode_log_id(format: Format, log_id: LogId<u64>) -> Vec<u8> {
-    frame::seal(format, &LogIdRecord::from(log_id))
+    frame::encode(format, &LogIdRecord::from(log_id))
 }
 
 pub(crate) fn decode_log_id(format: Format, bytes: &[u8]) -> Result<LogId<u64>, FrameError> {
-    frame::open::<LogIdRecord>(format, bytes).map(LogId::from)
+    frame::decode::<LogIdRecord>(format, bytes).map(LogId::from)
 }
 
 pub(crate) fn encode_vote(vote: &Vote<u64>) -> Vec<u8> {
-    frame::seal(VOTE, &VoteRecord::from(vote))
+    frame::encode(VOTE, &VoteRecord::from(vote))
 }
 
 pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote<u64>, FrameError> {
-    frame::open::<VoteRecord>(VOTE, bytes).map(Vote::from)
+    frame::decode::<VoteRecord>(VOTE, bytes).map(Vote::from)
 }

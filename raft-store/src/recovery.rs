@@ -1,5 +1,5 @@
-//! What a start finds on the disk: checked first, cleaned up second, so that
-//! a refusal leaves everything as it was.
+//! Startup recovery: validates the stored vote, log and snapshot record, then removes what a crash
+//! left behind. All checks run before any write, so a rejected store is left unchanged.
 
 use openraft::{LogId, Vote};
 use quorate_model::protocol::frame;
@@ -8,14 +8,14 @@ use quorate_model::protocol::frame::{Format, FrameError};
 use crate::record::{SnapshotRecord, StoreRecord};
 use crate::{Engine, StoreError, StoreTypes, Tree, Write, batches, keys, log_reader, record};
 
-/// What entries and snapshots are counted up to, in any store.
-const MAX_NUMBER: u64 = u64::MAX >> 1;
-/// Keys that are looked at or removed at once.
-const KEYS_AT_ONCE: usize = 10_000;
+/// Upper bound on log indexes and snapshot sequence numbers. No real store reaches it.
+const MAX_PLAUSIBLE_INDEX: u64 = u64::MAX >> 1;
+/// Number of keys fetched per engine call when scanning or deleting.
+const KEY_SCAN_LIMIT: usize = 10_000;
 
-/// The contents of a store, consistent.
+/// The validated contents of a store.
 #[derive(Debug)]
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredState {
     pub(crate) vote: Option<Vote<u64>>,
     pub(crate) committed: Option<LogId<u64>>,
     pub(crate) purged: Option<LogId<u64>>,
@@ -23,62 +23,62 @@ pub(crate) struct Recovered {
     pub(crate) snapshot: Option<SnapshotRecord>,
 }
 
-/// First and last entry.
+/// The IDs of the first and last log entry.
 type LogBounds = (LogId<u64>, LogId<u64>);
 
-impl Recovered {
-    /// The last entry, or the purge mark if there is none.
-    pub(crate) fn last(&self) -> Option<LogId<u64>> {
+impl RecoveredState {
+    /// The ID of the last entry, or the last purged ID if the log is empty.
+    pub(crate) fn last_log_id(&self) -> Option<LogId<u64>> {
         self.log.map(|(_, last)| last).or(self.purged)
     }
 
-    /// The last entry that the snapshot holds.
-    pub(crate) fn held(&self) -> Option<LogId<u64>> {
+    /// The ID of the last entry included in the snapshot.
+    pub(crate) fn snapshot_last_log_id(&self) -> Option<LogId<u64>> {
         self.snapshot.as_ref()?.meta().last_log_id
     }
 }
 
-/// Reads and checks everything but payloads and chunks, then removes what a
-/// crash left behind.
-pub(crate) fn recover<C: StoreTypes>(engine: &dyn Engine) -> Result<Recovered, StoreError> {
-    let fresh = check_format(engine)?;
-    let mut recovered = Recovered {
+/// Reads and validates the metadata and the log's keys, then removes what a crash left behind.
+/// Other entries and snapshot chunks are verified only when they are read.
+pub(crate) fn recover<C: StoreTypes>(engine: &dyn Engine) -> Result<RecoveredState, StoreError> {
+    let is_new = check_format(engine)?;
+    let mut recovered = RecoveredState {
         vote: read_meta(engine, keys::VOTE, record::decode_vote)?,
         committed: read_log_id(engine, keys::COMMITTED, record::COMMITTED)?,
         purged: read_log_id(engine, keys::PURGED, record::PURGED)?,
         log: None,
         snapshot: read_meta(engine, keys::SNAPSHOT, |bytes| {
-            frame::open(record::SNAPSHOT, bytes)
+            frame::decode(record::SNAPSHOT, bytes)
         })?,
     };
-    check_numbers(&recovered)?;
+    check_index_ranges(&recovered)?;
     check_purged(&recovered)?;
     recovered.log = read_log_bounds::<C>(engine, recovered.purged)?;
     check_vote(&recovered)?;
     check_committed::<C>(engine, &recovered)?;
-    let outrun = drop_outrun_log(&mut recovered);
-    if let Some(mark) = outrun {
-        engine.write(vec![mark])?;
+    let purge_write = discard_superseded_log(&mut recovered);
+    if let Some(write) = purge_write {
+        engine.write(vec![write])?;
     }
     remove_leftovers(engine, &recovered)?;
-    if fresh {
+    if is_new {
         engine.write(vec![format_record()])?;
     }
-    // What a killed process wrote can be read, and may not be durable yet. The
-    // group relies on all that was found from here on.
+    // Writes of a killed process can be readable without being durable. Sync them, because Raft
+    // relies on everything recovered here.
     engine.sync()?;
     Ok(recovered)
 }
 
-/// Whether the store is empty; refuses what this build does not know.
+/// Returns whether the store is new (empty). Fails if its layout version is missing or unsupported.
 fn check_format(engine: &dyn Engine) -> Result<bool, StoreError> {
-    let decode = |bytes: &[u8]| frame::open::<StoreRecord>(record::STORE, bytes);
+    let decode = |bytes: &[u8]| frame::decode::<StoreRecord>(record::STORE, bytes);
     if let Some(format) = read_meta(engine, keys::FORMAT, decode)? {
-        if format.layout > record::LAYOUT {
+        if format.layout > record::LAYOUT_VERSION {
             return Err(StoreError::NewerFormat {
-                place: place(keys::FORMAT),
+                location: meta_location(keys::FORMAT),
                 found: format.layout,
-                known: record::LAYOUT,
+                supported: record::LAYOUT_VERSION,
             });
         }
         return Ok(false);
@@ -86,108 +86,119 @@ fn check_format(engine: &dyn Engine) -> Result<bool, StoreError> {
     for tree in Tree::ALL {
         if engine.last(tree)?.is_some() {
             let detail = format!("it is missing, but the tree `{tree}` holds data");
-            return Err(StoreError::corrupt(place(keys::FORMAT), detail));
+            return Err(StoreError::corrupt(meta_location(keys::FORMAT), detail));
         }
     }
     Ok(true)
 }
 
 fn format_record() -> Write {
-    let layout = record::LAYOUT;
+    let layout = record::LAYOUT_VERSION;
     Write::Put {
         tree: Tree::Meta,
         key: keys::FORMAT.to_vec(),
-        value: frame::seal(record::STORE, &StoreRecord { layout }),
+        value: frame::encode(record::STORE, &StoreRecord { layout }),
     }
 }
 
-/// Numbers that nobody reaches by counting, and that would overflow at the next
-/// step: the records are whole and still no store wrote them.
-fn check_numbers(recovered: &Recovered) -> Result<(), StoreError> {
+/// Rejects indexes and sequence numbers so large that incrementing them could overflow. No store
+/// writes such values, even if the record's checksum is valid.
+fn check_index_ranges(recovered: &RecoveredState) -> Result<(), StoreError> {
     let index = |id: Option<LogId<u64>>| id.map_or(0, |id| id.index);
     let sequence = recovered.snapshot.as_ref().map(|record| record.sequence);
     let numbers = [
         (keys::PURGED, index(recovered.purged)),
         (keys::COMMITTED, index(recovered.committed)),
-        (keys::SNAPSHOT, index(recovered.held())),
+        (keys::SNAPSHOT, index(recovered.snapshot_last_log_id())),
         (keys::SNAPSHOT, sequence.unwrap_or(0)),
     ];
-    match numbers.into_iter().find(|(_, number)| *number > MAX_NUMBER) {
+    match numbers
+        .into_iter()
+        .find(|(_, number)| *number > MAX_PLAUSIBLE_INDEX)
+    {
         Some((key, number)) => {
-            let detail = format!("no store gets to {number} by counting");
-            Err(StoreError::corrupt(place(key), detail))
+            let detail = format!("the value {number} is out of range");
+            Err(StoreError::corrupt(meta_location(key), detail))
         }
         None => Ok(()),
     }
 }
 
-/// What was purged from the log must be in the snapshot: purging waits for it.
-fn check_purged(recovered: &Recovered) -> Result<(), StoreError> {
+/// Checks that the snapshot covers all purged entries. A purge always waits for such a snapshot.
+fn check_purged(recovered: &RecoveredState) -> Result<(), StoreError> {
     let purged = recovered.purged.map(|purged| purged.index);
-    let held = recovered.held().map(|held| held.index);
-    if purged > held {
-        let detail = format!("the log is purged up to {purged:?}, the snapshot holds {held:?}");
-        return Err(StoreError::corrupt(place(keys::PURGED), detail));
+    let snapshot_index = recovered
+        .snapshot_last_log_id()
+        .map(|snapshot_index| snapshot_index.index);
+    if purged > snapshot_index {
+        let detail = format!(
+            "the log is purged up to {purged:?}, but the snapshot ends at {snapshot_index:?}"
+        );
+        return Err(StoreError::corrupt(meta_location(keys::PURGED), detail));
     }
     Ok(())
 }
 
-/// A crash between installing a snapshot and purging leaves a log that ends
-/// below the snapshot. It may conflict with it, being of a later term and yet
-/// shorter, so it goes as a whole. Returns the purge mark to write.
-fn drop_outrun_log(recovered: &mut Recovered) -> Option<Write> {
-    let held = recovered.held()?;
+/// Discards a log that the snapshot supersedes, and returns the write that records the purge.
+///
+/// A crash between installing a snapshot and purging leaves a log that does not extend past the
+/// snapshot. That log may conflict with the snapshot (it can have a later term and still be
+/// shorter), so all of it is dropped.
+fn discard_superseded_log(recovered: &mut RecoveredState) -> Option<Write> {
+    let snapshot_last = recovered.snapshot_last_log_id()?;
     let (_, last) = recovered.log?;
-    if last.index > held.index || last == held {
+    if last.index > snapshot_last.index || last == snapshot_last {
         return None;
     }
     recovered.log = None;
-    recovered.purged = Some(held);
+    recovered.purged = Some(snapshot_last);
     Some(Write::Put {
         tree: Tree::Meta,
         key: keys::PURGED.to_vec(),
-        value: record::encode_log_id(record::PURGED, held),
+        value: record::encode_log_id(record::PURGED, snapshot_last),
     })
 }
 
-/// First and last entry after the purge mark; a gap is an error.
+/// Returns the first and last entry after `purged`. Fails if the log has a gap.
 fn read_log_bounds<C: StoreTypes>(
     engine: &dyn Engine,
     purged: Option<LogId<u64>>,
 ) -> Result<Option<LogBounds>, StoreError> {
     let start = purged.map_or(0, |purged| purged.index + 1);
     let mut from = keys::log(start);
-    let mut walk = LogWalk::from(start);
+    let mut checker = LogKeyChecker::starting_at(start);
     loop {
-        let keys = engine.keys(Tree::Log, &from, keys::END, KEYS_AT_ONCE)?;
+        let keys = engine.keys(Tree::Log, &from, keys::UPPER_BOUND, KEY_SCAN_LIMIT)?;
         for key in &keys {
-            walk.pass(key)?;
+            checker.check_next(key)?;
         }
         match keys.last() {
-            Some(last) if keys.len() == KEYS_AT_ONCE => from = successor(last),
+            Some(last) if keys.len() == KEY_SCAN_LIMIT => from = next_key(last),
             _ => break,
         }
     }
-    if walk.next_index == start {
+    if checker.next_index == start {
         return Ok(None);
     }
     let (first, _) = log_reader::read_entry::<C>(engine, start)?;
-    let (last, _) = log_reader::read_entry::<C>(engine, walk.next_index - 1)?;
+    let (last, _) = log_reader::read_entry::<C>(engine, checker.next_index - 1)?;
     Ok(Some((first.log_id, last.log_id)))
 }
 
-/// A walk over the keys of the log, in their order.
-struct LogWalk {
+/// Checks that log keys, visited in ascending order, have no gaps. Each entry is stored as
+/// consecutive parts numbered from 0.
+struct LogKeyChecker {
+    /// The index of the next expected entry.
     next_index: u64,
-    /// Of the entry before that one.
+    /// The next expected part number of entry `next_index - 1`.
     next_part: u16,
-    /// Whether there are parts of the next entry without its first. It was being written
-    /// or removed when the process ended, and nothing can follow it.
+    /// Whether entry `next_index` has later parts but no part 0. It was being written or removed
+    /// when the process stopped, so no entry may follow it.
     is_torn: bool,
 }
 
-impl LogWalk {
-    fn from(start: u64) -> Self {
+impl LogKeyChecker {
+    fn starting_at(start: u64) -> Self {
         Self {
             next_index: start,
             next_part: 0,
@@ -195,9 +206,9 @@ impl LogWalk {
         }
     }
 
-    fn pass(&mut self, key: &[u8]) -> Result<(), StoreError> {
+    fn check_next(&mut self, key: &[u8]) -> Result<(), StoreError> {
         let Some((index, part)) = keys::parse_log(key) else {
-            let detail = format!("{key:02x?} is no key of this tree");
+            let detail = format!("{key:02x?} is not a valid log key");
             return Err(StoreError::corrupt("the log", detail));
         };
         let next_index = self.next_index;
@@ -214,64 +225,77 @@ impl LogWalk {
             self.next_part += 1;
             return Ok(());
         }
-        let detail = format!("entry {next_index} is missing, entry {index} part {part} was found");
+        let detail = format!("expected entry {next_index}, found part {part} of entry {index}");
         Err(StoreError::corrupt("the log", detail))
     }
 }
 
-/// Entries and snapshots of a term are written after a vote of that term.
-fn check_vote(recovered: &Recovered) -> Result<(), StoreError> {
-    let voted = recovered.vote.unwrap_or_default().leader_id.term;
-    let newest = recovered.last().max(recovered.held());
-    let newest = newest.map_or(0, |newest| newest.leader_id.term);
-    if voted < newest {
-        let detail = format!("it is of term {voted}, but there are entries of term {newest}");
-        return Err(StoreError::corrupt(place(keys::VOTE), detail));
+/// Checks that the vote is not older than the log or snapshot. Entries and snapshots of a term are
+/// only written after a vote for that term.
+fn check_vote(recovered: &RecoveredState) -> Result<(), StoreError> {
+    let vote_term = recovered.vote.unwrap_or_default().leader_id.term;
+    let newest = recovered
+        .last_log_id()
+        .max(recovered.snapshot_last_log_id());
+    let newest_term = newest.map_or(0, |newest_term| newest_term.leader_id.term);
+    if vote_term < newest_term {
+        let detail = format!(
+            "the vote is for term {vote_term}, but there are entries of term {newest_term}"
+        );
+        return Err(StoreError::corrupt(meta_location(keys::VOTE), detail));
     }
     Ok(())
 }
 
-/// The commit is noted after the entries that it speaks of, and they are never
-/// truncated. A commit that is missing will be told by the group.
+/// Checks that the committed entry is in the snapshot or the log. The committed ID is written after
+/// the entries it covers, and those are never truncated. A missing committed ID is harmless,
+/// because the leader sends it again.
 fn check_committed<C: StoreTypes>(
     engine: &dyn Engine,
-    recovered: &Recovered,
+    recovered: &RecoveredState,
 ) -> Result<(), StoreError> {
     let Some(committed) = recovered.committed else {
         return Ok(());
     };
-    if Some(committed) <= recovered.held() {
+    if Some(committed) <= recovered.snapshot_last_log_id() {
         return Ok(());
     }
-    let last = recovered.last();
+    let last = recovered.last_log_id();
     if last < Some(committed) {
         let last = last.map_or("none".to_owned(), |last| last.to_string());
         let detail = format!("entry {committed} was committed, but the last one is {last}");
-        return Err(StoreError::corrupt(place(keys::COMMITTED), detail));
+        return Err(StoreError::corrupt(meta_location(keys::COMMITTED), detail));
     }
     let (entry, _) = log_reader::read_entry::<C>(engine, committed.index)?;
     if entry.log_id != committed {
-        let found = entry.log_id;
-        let detail = format!("entry {committed} was committed, but the log holds {found}");
-        return Err(StoreError::corrupt(place(keys::COMMITTED), detail));
+        let found_id = entry.log_id;
+        let detail = format!("entry {committed} was committed, but the log holds {found_id}");
+        return Err(StoreError::corrupt(meta_location(keys::COMMITTED), detail));
     }
     Ok(())
 }
 
-fn remove_leftovers(engine: &dyn Engine, recovered: &Recovered) -> Result<(), StoreError> {
+/// Deletes purged entries, a partially written entry, and the chunks of all snapshots but the
+/// current one.
+fn remove_leftovers(engine: &dyn Engine, recovered: &RecoveredState) -> Result<(), StoreError> {
     if let Some(purged) = recovered.purged {
         let to = keys::log(purged.index + 1);
         remove_range(engine, Tree::Log, &[], &to)?;
     }
-    // Parts of an entry that is not there.
-    let end = recovered.last().map_or(0, |last| last.index + 1);
-    remove_range(engine, Tree::Log, &keys::log(end), keys::END)?;
+    // Parts of an entry that was only partially written or removed.
+    let end = recovered.last_log_id().map_or(0, |last| last.index + 1);
+    remove_range(engine, Tree::Log, &keys::log(end), keys::UPPER_BOUND)?;
     match &recovered.snapshot {
-        None => remove_range(engine, Tree::Snapshot, &[], keys::END)?,
+        None => remove_range(engine, Tree::Snapshot, &[], keys::UPPER_BOUND)?,
         Some(record) => {
             let (from, to) = (record.sequence, record.sequence + 1);
             remove_range(engine, Tree::Snapshot, &[], &keys::snapshot(from))?;
-            remove_range(engine, Tree::Snapshot, &keys::snapshot(to), keys::END)?;
+            remove_range(
+                engine,
+                Tree::Snapshot,
+                &keys::snapshot(to),
+                keys::UPPER_BOUND,
+            )?;
         }
     }
     Ok(())
@@ -279,12 +303,12 @@ fn remove_leftovers(engine: &dyn Engine, recovered: &Recovered) -> Result<(), St
 
 fn remove_range(engine: &dyn Engine, tree: Tree, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
     loop {
-        let keys = engine.keys(tree, from, to, KEYS_AT_ONCE)?;
+        let keys = engine.keys(tree, from, to, KEY_SCAN_LIMIT)?;
         if keys.is_empty() {
             return Ok(());
         }
-        let removes = keys.into_iter().map(|key| Write::Remove { tree, key });
-        batches::write(engine, removes)?;
+        let removals = keys.into_iter().map(|key| Write::Remove { tree, key });
+        batches::write(engine, removals)?;
     }
 }
 
@@ -307,15 +331,16 @@ fn read_meta<T>(
     let decoded = decode(&bytes);
     decoded
         .map(Some)
-        .map_err(|error| StoreError::frame(place(key), &error))
+        .map_err(|error| StoreError::from_frame_error(meta_location(key), &error))
 }
 
-fn place(key: &[u8]) -> String {
+/// Describes the metadata record under `key` for error messages.
+fn meta_location(key: &[u8]) -> String {
     format!("the store's record `{}`", String::from_utf8_lossy(key))
 }
 
-/// The smallest key above `key`.
-pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
+/// Returns the smallest key greater than `key`.
+pub(crate) fn next_key(key: &[u8]) -> Vec<u8> {
     let mut next = key.to_vec();
     next.push(0);
     next

@@ -16,26 +16,26 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::sled_engine::not_opened;
+use crate::sled_engine::open_error;
 use crate::{StoreError, Tree, Write, disk};
 
 /// Key of the intent record in sled's default tree, which holds nothing else.
 const INTENT_KEY: &[u8] = b"intent";
 
-/// How long the scan at startup may go without reading a key.
-const STALL_SECONDS: u32 = 60;
+/// How long the startup scan may go without reading a key before it is considered stalled.
+const SCAN_STALL_TIMEOUT_SECS: u32 = 60;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SledDigest {
-    batches: u64,
+    batch_count: u64,
     /// XOR of the hashes of all key-value pairs.
     hash: u64,
 }
 
 impl SledDigest {
     /// Batches applied since the database was created.
-    pub(crate) fn batches(self) -> u64 {
-        self.batches
+    pub(crate) fn batch_count(self) -> u64 {
+        self.batch_count
     }
 
     /// Writes the intent record for `batch`, which the caller must apply next.
@@ -46,24 +46,24 @@ impl SledDigest {
         batch: &[Write],
     ) -> sled::Result<()> {
         let mut hash = self.hash;
-        let mut seen = BTreeSet::new();
+        let mut seen_keys = BTreeSet::new();
         // Only the last write to each key takes effect.
         for write in batch.iter().rev() {
             let (Write::Put { tree, key, .. } | Write::Remove { tree, key }) = write;
-            if !seen.insert((tree, key)) {
+            if !seen_keys.insert((tree, key)) {
                 continue;
             }
-            if let Some(old) = trees[tree.number()].get(key)? {
-                hash ^= hash_pair(*tree, key, &old);
+            if let Some(old_value) = trees[tree.index()].get(key)? {
+                hash ^= hash_pair(*tree, key, &old_value);
             }
             if let Write::Put { value, .. } = write {
                 hash ^= hash_pair(*tree, key, value);
             }
         }
-        let batches = self.batches + 1;
-        let intent = [self.batches, self.hash, batches, hash].map(u64::to_le_bytes);
+        let batch_count = self.batch_count + 1;
+        let intent = [self.batch_count, self.hash, batch_count, hash].map(u64::to_le_bytes);
         db.insert(INTENT_KEY, intent.as_flattened())?;
-        *self = Self { batches, hash };
+        *self = Self { batch_count, hash };
         Ok(())
     }
 
@@ -77,24 +77,25 @@ impl SledDigest {
         trees: &[sled::Tree; 3],
     ) -> Result<Self, StoreError> {
         let progress = Arc::new(AtomicBool::new(false));
+        // Nothing is sent on this channel. It disconnects when the scan thread exits.
         let (running, finished) = mpsc::sync_channel::<()>(0);
-        let (db, trees, reported) = (db.clone(), trees.clone(), Arc::clone(&progress));
+        let (db, trees, scan_progress) = (db.clone(), trees.clone(), Arc::clone(&progress));
         let scanner = thread::Builder::new()
             .name("quorate-raft-scan".to_owned())
             .spawn(move || {
                 let _running = running;
-                Self::scan(&db, &trees, &reported)
+                Self::scan(&db, &trees, &scan_progress)
             })
-            .map_err(|error| disk::failed("verify", path, &error))?;
-        let mut stalled = 0;
+            .map_err(|error| disk::io_error("verify", path, &error))?;
+        let mut stalled_secs = 0;
         while finished.recv_timeout(Duration::from_secs(1)) == Err(mpsc::RecvTimeoutError::Timeout)
         {
-            stalled += 1;
+            stalled_secs += 1;
             if progress.swap(false, Ordering::Relaxed) {
-                stalled = 0;
-            } else if stalled == STALL_SECONDS {
+                stalled_secs = 0;
+            } else if stalled_secs == SCAN_STALL_TIMEOUT_SECS {
                 let cause = format!(
-                    "no progress for {stalled} s; if this repeats on a healthy disk, \
+                    "no progress for {stalled_secs} s; if this repeats on a healthy disk, \
                      the file is corrupt"
                 );
                 return Err(StoreError::disk("verify", path.display(), cause));
@@ -103,8 +104,8 @@ impl SledDigest {
         let corrupt = |detail: &str| StoreError::corrupt(path.display(), detail);
         scanner
             .join()
-            .map_err(|_| corrupt("sled panicked while it read the file"))?
-            .map_err(|error| not_opened(path, &error))?
+            .map_err(|_| corrupt("sled panicked while reading the file"))?
+            .map_err(|error| open_error(path, &error))?
             .ok_or_else(|| corrupt("its contents do not match their digest"))
     }
 
@@ -116,7 +117,7 @@ impl SledDigest {
     ) -> sled::Result<Option<Self>> {
         let mut hash = 0;
         for tree in Tree::ALL {
-            for pair in &trees[tree.number()] {
+            for pair in &trees[tree.index()] {
                 let (key, value) = pair?;
                 hash ^= hash_pair(tree, &key, &value);
                 progress.store(true, Ordering::Relaxed);
@@ -125,18 +126,18 @@ impl SledDigest {
         let Some(intent) = db.get(INTENT_KEY)? else {
             return Ok((hash == 0).then(Self::default));
         };
-        let field = |at: usize| Some(u64::from_le_bytes(*intent.get(at..)?.first_chunk()?));
-        let matching = |at: usize| {
-            let batches = field(at)?;
-            (field(at + 8)? == hash).then_some(Self { batches, hash })
+        let field = |offset: usize| Some(u64::from_le_bytes(*intent.get(offset..)?.first_chunk()?));
+        let digest_if_matching = |offset: usize| {
+            let batch_count = field(offset)?;
+            (field(offset + 8)? == hash).then_some(Self { batch_count, hash })
         };
         // A batch that changes nothing matches both sides and counts as applied.
-        Ok(matching(16).or_else(|| matching(0)))
+        Ok(digest_if_matching(16).or_else(|| digest_if_matching(0)))
     }
 }
 
 fn hash_pair(tree: Tree, key: &[u8], value: &[u8]) -> u64 {
-    xxh3_64_with_seed(value, xxh3_64_with_seed(key, tree.number() as u64))
+    xxh3_64_with_seed(value, xxh3_64_with_seed(key, tree.index() as u64))
 }
 
 #[cfg(test)]
@@ -144,11 +145,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepts_a_prefix_of_the_batches_but_not_a_gap() {
+    fn recovery_accepts_prefix_of_batches_but_not_gap() {
         let directory = tempfile::tempdir().unwrap();
         let db = sled::open(directory.path()).unwrap();
         let trees = Tree::ALL.map(|tree| db.open_tree(tree.name()).unwrap());
-        let meta = &trees[Tree::Meta.number()];
+        let meta = &trees[Tree::Meta.index()];
         let recover = || SledDigest::recover(directory.path(), &db, &trees);
         let put = |key: &str, value: &str| Write::Put {
             tree: Tree::Meta,

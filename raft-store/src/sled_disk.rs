@@ -1,64 +1,70 @@
+//! File-level handling of a sled database: crash-safe creation, and the syncs that sled omits.
+//!
+//! sled's `flush` returns before the data would survive a power loss. [`SledDisk`] closes that gap;
+//! see ADR 0009.
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
-use crate::disk::{create_durably, failed, read_directory, sync_file};
+use crate::disk::{create_dir_durably, io_error, read_directory, sync_file};
 use crate::watermark::Watermark;
 use crate::{StoreError, disk};
 
-/// The files under a sled database, and what sled leaves out to make them
-/// durable: `fdatasync` of the data, `fsync` of directories whose entries
-/// changed and of values that sled moved to files of their own.
+/// The files of a sled database. Performs the syncs that sled omits: `fdatasync` of the data file,
+/// and `fsync` of changed directories and of blob files, in which sled stores large values.
 #[derive(Debug)]
 pub(crate) struct SledDisk {
     directory: PathBuf,
-    /// Our own handle: the kernel reports a failed write-back once to each
-    /// handle, and what sled's handle is told, sled partly ignores.
-    data: File,
-    blobs: PathBuf,
+    /// A separate handle to sled's data file. The kernel reports a failed write-back once per
+    /// handle, and sled ignores some of the errors reported on its own.
+    data_file: File,
+    blob_directory: PathBuf,
+    /// Names of the blob files that have already been synced.
     synced_blobs: Mutex<BTreeSet<String>>,
 }
 
-/// There while sled makes a database. What a kill leaves of that, sled may take for damage.
-const UNFINISHED: &str = "unfinished";
+/// Marker file that exists while the database is being created. sled could mistake the files of an
+/// interrupted creation for corruption, so they are deleted if the marker is found.
+const CREATION_MARKER: &str = "unfinished";
 
 /// Whether [`prepare`] would keep what is in `directory` rather than start a new database.
 pub(crate) fn exists(directory: &Path) -> bool {
     match fs::read_dir(directory) {
-        Ok(mut entries) => entries.next().is_some() && !directory.join(UNFINISHED).exists(),
+        Ok(mut entries) => entries.next().is_some() && !directory.join(CREATION_MARKER).exists(),
         // Opening the database reports any other error.
         Err(error) => error.kind() != io::ErrorKind::NotFound,
     }
 }
 
-/// Creates `directory` and makes its entry durable; removes what a crash left that sled would
-/// refuse to open: half a snapshot of its own, or a database that was never there as a whole.
+/// Prepares `directory` for sled to open. Creates it durably, and removes crash leftovers that sled
+/// would reject: a partial sled snapshot, or a database whose creation was interrupted.
 pub(crate) fn prepare(directory: &Path) -> Result<(), StoreError> {
-    create_durably(directory)?;
-    let mark = directory.join(UNFINISHED);
-    let is_unfinished = mark.exists();
-    let data = directory.join("db");
+    create_dir_durably(directory)?;
+    let marker = directory.join(CREATION_MARKER);
+    let is_unfinished = marker.exists();
+    let data_path = directory.join("db");
     let is_empty = read_directory(directory)?.next().is_none();
-    if !is_empty && !is_unfinished && !data.exists() {
-        return Err(StoreError::corrupt(data.display(), "it is missing"));
+    if !is_empty && !is_unfinished && !data_path.exists() {
+        return Err(StoreError::corrupt(data_path.display(), "it is missing"));
     }
     for entry in read_directory(directory)? {
-        let entry = entry.map_err(|error| failed("read", directory, &error))?;
+        let entry = entry.map_err(|error| io_error("read", directory, &error))?;
         let (name, path) = (entry.file_name(), entry.path());
         let name = name.to_string_lossy();
-        let is_half_a_snapshot = name.starts_with("snap.") && name.ends_with(".generating");
-        let removed = match path.is_dir() {
-            _ if path == mark => Ok(()),
+        let is_partial_snapshot = name.starts_with("snap.") && name.ends_with(".generating");
+        let result = match path.is_dir() {
+            _ if path == marker => Ok(()),
             true if is_unfinished => fs::remove_dir_all(&path),
-            false if is_unfinished || is_half_a_snapshot => fs::remove_file(&path),
+            false if is_unfinished || is_partial_snapshot => fs::remove_file(&path),
             _ => Ok(()),
         };
-        removed.map_err(|error| failed("remove", &path, &error))?;
+        result.map_err(|error| io_error("remove", &path, &error))?;
     }
     if is_empty || is_unfinished {
-        disk::mark(&mark)?;
+        disk::create_marker(&marker)?;
         Watermark::create(directory)?;
     }
     verify_conf(&directory.join("conf"))
@@ -69,7 +75,7 @@ pub(crate) fn prepare(directory: &Path) -> Result<(), StoreError> {
 fn verify_conf(path: &Path) -> Result<(), StoreError> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        read => read.map_err(|error| failed("read", path, &error))?,
+        result => result.map_err(|error| io_error("read", path, &error))?,
     };
     match bytes.split_last_chunk() {
         Some((settings, crc)) if crc32fast::hash(settings) != u32::from_le_bytes(*crc) => Err(
@@ -79,36 +85,36 @@ fn verify_conf(path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// The database is there, and durable.
-pub(crate) fn finish(directory: &Path) -> Result<(), StoreError> {
-    let mark = directory.join(UNFINISHED);
-    match fs::remove_file(&mark) {
+/// Removes the creation marker. Call this once the database is durable.
+pub(crate) fn finish_creation(directory: &Path) -> Result<(), StoreError> {
+    let marker = directory.join(CREATION_MARKER);
+    match fs::remove_file(&marker) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => {
-            removed.map_err(|error| failed("remove", &mark, &error))?;
+        result => {
+            result.map_err(|error| io_error("remove", &marker, &error))?;
             sync_file(directory)
         }
     }
 }
 
 impl SledDisk {
-    /// Called after sled opened, before anything is written: whatever sled
-    /// created is made durable here.
+    /// Opens and syncs the files that sled created. Call this after sled has opened the database
+    /// and before the first write.
     pub(crate) fn open(directory: &Path) -> Result<Self, StoreError> {
         let path = directory.join("db");
-        let data = File::open(&path).map_err(|error| failed("open", &path, &error))?;
+        let data_file = File::open(&path).map_err(|error| io_error("open", &path, &error))?;
         let disk = Self {
             directory: directory.to_owned(),
-            data,
-            blobs: directory.join("blobs"),
+            data_file,
+            blob_directory: directory.join("blobs"),
             synced_blobs: Mutex::new(BTreeSet::new()),
         };
         sync_file(&directory.join("conf"))?;
-        disk.data
+        disk.data_file
             .sync_all()
-            .map_err(|error| failed("sync", &path, &error))?;
+            .map_err(|error| io_error("sync", &path, &error))?;
         disk.sync_blobs()?;
-        sync_file(&disk.blobs)?;
+        sync_file(&disk.blob_directory)?;
         sync_file(directory)?;
         Ok(disk)
     }
@@ -118,42 +124,42 @@ impl SledDisk {
     }
 
     pub(crate) fn blob_count(&self) -> Result<usize, StoreError> {
-        Ok(read_directory(&self.blobs)?.count())
+        Ok(read_directory(&self.blob_directory)?.count())
     }
 
-    /// Makes everything durable that sled handed to the kernel.
+    /// Makes durable everything that sled has passed to the kernel.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
-        // Blobs before the data that refers to them.
+        // Sync blobs before the data that refers to them.
         self.sync_blobs()?;
         let path = self.data_path();
-        self.data
+        self.data_file
             .sync_data()
-            .map_err(|error| failed("fdatasync", &path, &error))
+            .map_err(|error| io_error("fdatasync", &path, &error))
     }
 
-    /// There are none as long as values stay small, see `parts`. Should sled
-    /// write one all the same, it is made durable like the rest.
+    /// Syncs new blob files. The `parts` module keeps values small enough that there should be
+    /// none; this is a safeguard.
     fn sync_blobs(&self) -> Result<(), StoreError> {
         let mut names = BTreeSet::new();
-        for entry in read_directory(&self.blobs)? {
-            let entry = entry.map_err(|error| failed("read", &self.blobs, &error))?;
+        for entry in read_directory(&self.blob_directory)? {
+            let entry = entry.map_err(|error| io_error("read", &self.blob_directory, &error))?;
             names.insert(entry.file_name().to_string_lossy().into_owned());
         }
         let mut synced = self
             .synced_blobs
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let fresh: Vec<_> = names.difference(&synced).collect();
-        for name in &fresh {
-            let path = self.blobs.join(name);
+        let new_blobs: Vec<_> = names.difference(&synced).collect();
+        for name in &new_blobs {
+            let path = self.blob_directory.join(name);
             match File::open(&path).and_then(|blob| blob.sync_all()) {
-                // sled removes blobs at any time.
+                // sled may delete a blob at any time.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                other => other.map_err(|error| failed("fsync", &path, &error))?,
+                other => other.map_err(|error| io_error("fsync", &path, &error))?,
             }
         }
-        if !fresh.is_empty() {
-            sync_file(&self.blobs)?;
+        if !new_blobs.is_empty() {
+            sync_file(&self.blob_directory)?;
         }
         *synced = names;
         Ok(())

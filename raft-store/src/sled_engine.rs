@@ -1,3 +1,9 @@
+//! The storage [`Engine`] backed by sled.
+//!
+//! sled alone does not guarantee durability, so this engine adds its own syncs, limits how much
+//! sled buffers, and detects lost writes at startup. After the first write or sync error, all later
+//! ones fail with the same error.
+
 use std::mem::ManuallyDrop;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -8,36 +14,37 @@ use std::{fmt, io, panic};
 use sled::Transactional;
 use sled::transaction::{TransactionError, UnabortableTransactionError};
 
-use crate::batches::BATCH_BYTES;
-use crate::parts::PART_LIMIT;
+use crate::batches::MAX_BATCH_BYTES;
+use crate::parts::MAX_PART_BYTES;
 use crate::sled_digest::SledDigest;
 use crate::sled_disk::SledDisk;
-use crate::sled_watch::SledWatchdog;
+use crate::sled_watchdog::SledWatchdog;
 use crate::watermark::Watermark;
-use crate::{Engine, Pair, StoreError, Tree, Write, batches, sled_disk};
+use crate::{Engine, KeyValue, StoreError, Tree, Write, batches, sled_disk};
 
-/// sled fills a buffer of this size before it takes the next. What is larger than a
-/// quarter of it goes to separate files that it never syncs.
+/// sled's segment size, which is also the size of its I/O buffers. Pages larger than a quarter of
+/// it go to blob files, which sled never syncs.
 const SEGMENT_BYTES: usize = 4 << 20;
 
-/// Pages hold at most 16 values, and a few more while they change.
-const _: () = assert!(24 * PART_LIMIT < SEGMENT_BYTES / 4);
+/// A page holds 16 values, and up to 24 while it changes. It must never become a blob.
+const _: () = assert!(24 * MAX_PART_BYTES < SEGMENT_BYTES / 4);
 
-/// sled reuses a segment once its contents were rewritten elsewhere and handed
-/// to the kernel, durable or not. Two more segments are filled before the old
-/// one is overwritten, so a sync every half of one comes in time: what sled makes
-/// of a batch is less than another half.
-const UNSYNCED_LIMIT_BYTES: i64 = SEGMENT_BYTES as i64 / 2;
+/// Forces a sync once sled has written this much since the last one.
+///
+/// sled reuses a segment once its contents were copied elsewhere, even if the copy is not durable,
+/// but it fills two more segments first. Syncing every half segment is early enough, because one
+/// batch adds less than another half.
+const MAX_UNSYNCED_BYTES: i64 = SEGMENT_BYTES as i64 / 2;
 
-/// sled frees segments only on its own flushing thread, so that thread has to
-/// run. It frees for half of this time and then syncs by itself: it would have to
-/// move two segments in that time to overwrite what is not durable at its new place.
-const FLUSH_EVERY_MS: u64 = 100;
+/// Interval of sled's flush thread, which must run because only it frees segments. It compacts for
+/// half of the interval and then syncs. It would have to move two segments in that time to
+/// overwrite data whose copy is not yet durable.
+const FLUSH_INTERVAL_MS: u64 = 100;
 
-/// What may be chosen about a sled database.
+/// Tuning options for a sled database.
 #[derive(Clone, Debug)]
 pub struct SledOptions {
-    /// Memory for pages; the log's newest entries are cached elsewhere.
+    /// Size of sled's page cache. The newest log entries are cached separately.
     pub cache_bytes: u64,
 }
 
@@ -49,10 +56,9 @@ impl Default for SledOptions {
     }
 }
 
-/// sled, made durable: see `docs/adr/0009`.
+/// An [`Engine`] on sled, with the extra syncs that durability requires. See `docs/adr/0009`.
 pub struct SledEngine {
-    /// Leaked after an error: sled would write and sync when dropped, and
-    /// panics if it can't.
+    /// Leaked after an error, because sled writes and syncs when dropped and panics if that fails.
     db: ManuallyDrop<sled::Db>,
     trees: [sled::Tree; 3],
     disk: SledDisk,
@@ -60,13 +66,13 @@ pub struct SledEngine {
     integrity: Mutex<Integrity>,
     /// sled's log position at the last sync.
     synced_position: AtomicI64,
-    /// Weight of what was written since the last flush.
+    /// Estimated bytes written since the last flush.
     unflushed_bytes: AtomicUsize,
     failure: OnceLock<StoreError>,
-    watch: ManuallyDrop<SledWatchdog>,
+    watchdog: ManuallyDrop<SledWatchdog>,
 }
 
-/// What the next start uses to detect lost writes.
+/// State that lets the next startup detect lost writes.
 struct Integrity {
     digest: SledDigest,
     watermark: Watermark,
@@ -90,27 +96,28 @@ impl SledEngine {
             .path(path)
             .segment_size(SEGMENT_BYTES)
             .cache_capacity(options.cache_bytes)
-            .flush_every_ms(Some(FLUSH_EVERY_MS));
-        // sled trusts its files: some damage makes it panic.
+            .flush_every_ms(Some(FLUSH_INTERVAL_MS));
+        // sled can panic on corrupt files.
         let opened = panic::catch_unwind(AssertUnwindSafe(|| open_trees(&config)));
         let (db, trees) = match opened {
-            Ok(opened) => opened.map_err(|error| not_opened(&path.join("db"), &error))?,
+            Ok(opened) => opened.map_err(|error| open_error(&path.join("db"), &error))?,
             Err(_) => {
-                let detail = "sled panicked while it read the file";
+                let detail = "sled panicked while reading the file";
                 return Err(StoreError::corrupt(path.join("db").display(), detail));
             }
         };
         let data_path = path.join("db");
         let digest = SledDigest::recover(&data_path, &db, &trees)?;
-        watermark.check(&data_path, digest.batches())?;
+        watermark.check(&data_path, digest.batch_count())?;
         let disk = SledDisk::open(path)?;
         db.flush()
-            .map_err(|error| failed("write", &disk.data_path(), &error))?;
+            .map_err(|error| sled_error("write", &disk.data_path(), &error))?;
         disk.sync()?;
-        sled_disk::finish(path)?;
+        sled_disk::finish_creation(path)?;
         let position = log_position(&db);
-        let watch = SledWatchdog::start(db.clone())
-            .map_err(|error| StoreError::disk("watch", disk.data_path().display(), error))?;
+        let watchdog = SledWatchdog::start(db.clone()).map_err(|error| {
+            StoreError::disk("start the watchdog for", disk.data_path().display(), error)
+        })?;
         Ok(Self {
             db: ManuallyDrop::new(db),
             trees,
@@ -119,11 +126,11 @@ impl SledEngine {
             synced_position: AtomicI64::new(position),
             unflushed_bytes: AtomicUsize::new(0),
             failure: OnceLock::new(),
-            watch: ManuallyDrop::new(watch),
+            watchdog: ManuallyDrop::new(watchdog),
         })
     }
 
-    /// Values that sled keeps in files of their own; none if all is well.
+    /// The number of blob files, in which sled stores large values. Normally zero.
     pub fn blob_count(&self) -> Result<usize, StoreError> {
         self.disk.blob_count()
     }
@@ -133,14 +140,14 @@ impl SledEngine {
     }
 
     fn tree(&self, tree: Tree) -> &sled::Tree {
-        &self.trees[tree.number()]
+        &self.trees[tree.index()]
     }
 
-    /// Runs a change unless one failed before: sled does not recover from an
-    /// I/O error in the same process.
-    fn change(
+    /// Runs a write or sync, unless an earlier one failed: sled does not recover from an I/O error
+    /// within the same process.
+    fn mutate(
         &self,
-        change: impl FnOnce(&mut Integrity) -> Result<(), StoreError>,
+        operation: impl FnOnce(&mut Integrity) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let mut integrity = self
             .integrity
@@ -149,7 +156,7 @@ impl SledEngine {
         if let Some(error) = self.failure.get() {
             return Err(error.clone());
         }
-        change(&mut integrity).map_err(|error| self.failure.get_or_init(|| error).clone())
+        operation(&mut integrity).map_err(|error| self.failure.get_or_init(|| error).clone())
     }
 
     fn write_batch(&self, mut batch: Vec<Write>) -> sled::Result<()> {
@@ -160,34 +167,34 @@ impl SledEngine {
         }
         let mut batches = [const { None }; 3];
         for write in batch {
-            let slot = &mut batches[write.tree().number()];
+            let slot = &mut batches[write.tree().index()];
             let tree_batch = slot.get_or_insert_with(sled::Batch::default);
             match write {
                 Write::Put { key, value, .. } => tree_batch.insert(key, value),
                 Write::Remove { key, .. } => tree_batch.remove(key),
             }
         }
-        let mut used = batches.iter_mut().zip(&self.trees);
-        let mut used = used
+        let mut touched_trees = batches.iter_mut().zip(&self.trees);
+        let mut touched_trees = touched_trees
             .by_ref()
             .filter_map(|(batch, tree)| Some((batch.take()?, tree)));
-        let Some((first, tree)) = used.next() else {
+        let Some((first, tree)) = touched_trees.next() else {
             return Ok(());
         };
-        let rest: Vec<_> = used.collect();
+        let rest: Vec<_> = touched_trees.collect();
         if rest.is_empty() {
             return tree.apply_batch(first);
         }
-        let (mut changes, mut trees) = (vec![first], vec![tree.clone()]);
+        let (mut tree_batches, mut trees) = (vec![first], vec![tree.clone()]);
         for (batch, tree) in rest {
-            changes.push(batch);
+            tree_batches.push(batch);
             trees.push(tree.clone());
         }
-        write_together(&trees, &changes)
+        apply_in_transaction(&trees, &tree_batches)
     }
 
-    /// Atomic by itself. sled puts the mark that makes a batch atomic into an
-    /// I/O buffer of its own, which costs as much as the write.
+    /// Applies a single write, which is atomic without a batch. A sled batch would double the cost,
+    /// because its marker takes a separate I/O buffer.
     fn write_one(&self, write: Write) -> sled::Result<()> {
         let tree = self.tree(write.tree());
         match write {
@@ -197,30 +204,34 @@ impl SledEngine {
         Ok(())
     }
 
-    /// Keeps sled's queue of writes short, and its reuse of segments behind what is durable.
-    fn pace(&self, written: usize) -> Result<(), StoreError> {
-        let unflushed = self.unflushed_bytes.fetch_add(written, Ordering::Relaxed) + written;
-        if unflushed >= BATCH_BYTES {
+    /// Flushes often enough to keep sled's write queue short, and syncs often enough that sled
+    /// never reuses a segment whose moved contents are not yet durable.
+    fn flush_or_sync_if_due(&self, written_bytes: usize) -> Result<(), StoreError> {
+        let unflushed = self
+            .unflushed_bytes
+            .fetch_add(written_bytes, Ordering::Relaxed)
+            + written_bytes;
+        if unflushed >= MAX_BATCH_BYTES {
             self.flush()?;
         }
         let unsynced = log_position(&self.db) - self.synced_position.load(Ordering::Relaxed);
-        if unsynced > UNSYNCED_LIMIT_BYTES {
+        if unsynced > MAX_UNSYNCED_BYTES {
             self.sync_now()?;
         }
         Ok(())
     }
 
-    /// Has the kernel take what sled holds.
+    /// Passes sled's buffered writes to the kernel.
     fn flush(&self) -> Result<(), StoreError> {
         self.unflushed_bytes.store(0, Ordering::Relaxed);
-        let flushed = self.db.flush();
-        flushed.map_err(|error| failed("write", &self.data_path(), &error))?;
+        let result = self.db.flush();
+        result.map_err(|error| sled_error("write", &self.data_path(), &error))?;
         Ok(())
     }
 
     fn sync_now(&self) -> Result<(), StoreError> {
-        // sled writes further in the background; only what is in its log by
-        // now is surely covered.
+        // sled keeps writing in the background, so read its position before the sync: only data up
+        // to that position is certain to be covered.
         self.flush()?;
         let position = log_position(&self.db);
         self.disk.sync()?;
@@ -228,8 +239,8 @@ impl SledEngine {
         Ok(())
     }
 
-    fn read<T>(&self, result: sled::Result<T>) -> Result<T, StoreError> {
-        result.map_err(|error| failed("read", &self.data_path(), &error))
+    fn map_read_error<T>(&self, result: sled::Result<T>) -> Result<T, StoreError> {
+        result.map_err(|error| sled_error("read", &self.data_path(), &error))
     }
 }
 
@@ -240,15 +251,15 @@ fn open_trees(config: &sled::Config) -> sled::Result<(sled::Db, [sled::Tree; 3])
     Ok((db, trees))
 }
 
-/// Batches on several trees, all or nothing.
-fn write_together(trees: &[sled::Tree], changes: &[sled::Batch]) -> sled::Result<()> {
-    let written = trees.transaction(|trees| {
-        for (tree, batch) in trees.iter().zip(changes) {
+/// Applies one batch per tree, atomically across all trees.
+fn apply_in_transaction(trees: &[sled::Tree], tree_batches: &[sled::Batch]) -> sled::Result<()> {
+    let result = trees.transaction(|trees| {
+        for (tree, batch) in trees.iter().zip(tree_batches) {
             tree.apply_batch(batch)?;
         }
         Ok::<_, sled::transaction::ConflictableTransactionError<UnabortableTransactionError>>(())
     });
-    match written {
+    match result {
         Ok(()) => Ok(()),
         Err(TransactionError::Storage(error)) => Err(error),
         Err(TransactionError::Abort(error)) => Err(sled::Error::ReportableBug(format!(
@@ -262,25 +273,26 @@ fn log_position(db: &sled::Db) -> i64 {
     db.context.pagecache.log.stable_offset()
 }
 
-pub(crate) fn not_opened(path: &Path, error: &sled::Error) -> StoreError {
+/// Classifies an error that occurred while opening or scanning the database.
+pub(crate) fn open_error(path: &Path, error: &sled::Error) -> StoreError {
     match error {
-        // Of what sled checks, the size of the segments is all that a build may choose.
-        sled::Error::Unsupported(_) => StoreError::OtherLayout {
-            place: path.display().to_string(),
+        // Segment size is the only setting checked by sled that can differ between builds.
+        sled::Error::Unsupported(_) => StoreError::IncompatibleLayout {
+            location: path.display().to_string(),
         },
         // sled's index refers to a page that the file no longer has.
         sled::Error::ReportableBug(_) => StoreError::corrupt(path.display(), error),
         sled::Error::Io(cause) if cause.kind() == io::ErrorKind::UnexpectedEof => {
             StoreError::corrupt(path.display(), "it is truncated")
         }
-        other => failed("open", path, other),
+        other => sled_error("open", path, other),
     }
 }
 
-fn failed(operation: &'static str, path: &Path, error: &sled::Error) -> StoreError {
+fn sled_error(operation: &'static str, path: &Path, error: &sled::Error) -> StoreError {
     match error {
         sled::Error::Corruption { .. } => StoreError::corrupt(path.display(), error),
-        // Without sled's own words around it: the cause reads like any other.
+        // Unwrap the I/O error so that the message matches other disk errors.
         sled::Error::Io(cause) => StoreError::disk(operation, path.display(), cause),
         other => StoreError::disk(operation, path.display(), other),
     }
@@ -288,24 +300,24 @@ fn failed(operation: &'static str, path: &Path, error: &sled::Error) -> StoreErr
 
 impl Engine for SledEngine {
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
-        let weight = batch.iter().map(batches::weight).sum();
-        self.change(|integrity| {
+        let cost = batch.iter().map(batches::write_cost).sum();
+        self.mutate(|integrity| {
             let prepared = integrity.digest.prepare(&self.db, &self.trees, &batch);
-            let written = prepared.and_then(|()| self.write_batch(batch));
-            written.map_err(|error| failed("write", &self.data_path(), &error))?;
-            self.pace(weight)
+            let result = prepared.and_then(|()| self.write_batch(batch));
+            result.map_err(|error| sled_error("write", &self.data_path(), &error))?;
+            self.flush_or_sync_if_due(cost)
         })
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.change(|integrity| {
+        self.mutate(|integrity| {
             self.sync_now()?;
-            integrity.watermark.advance(integrity.digest.batches())
+            integrity.watermark.advance(integrity.digest.batch_count())
         })
     }
 
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let value = self.read(self.tree(tree).get(key))?;
+        let value = self.map_read_error(self.tree(tree).get(key))?;
         Ok(value.map(|value| value.to_vec()))
     }
 
@@ -315,18 +327,18 @@ impl Engine for SledEngine {
         from: &[u8],
         to: &[u8],
         limit: usize,
-    ) -> Result<Vec<Pair>, StoreError> {
+    ) -> Result<Vec<KeyValue>, StoreError> {
         let pairs = self.tree(tree).range(from..to).take(limit);
         pairs
             .map(|pair| {
-                let (key, value) = self.read(pair)?;
+                let (key, value) = self.map_read_error(pair)?;
                 Ok((key.to_vec(), value.to_vec()))
             })
             .collect()
     }
 
-    fn last(&self, tree: Tree) -> Result<Option<Pair>, StoreError> {
-        let last = self.read(self.tree(tree).last())?;
+    fn last(&self, tree: Tree) -> Result<Option<KeyValue>, StoreError> {
+        let last = self.map_read_error(self.tree(tree).last())?;
         Ok(last.map(|(key, value)| (key.to_vec(), value.to_vec())))
     }
 
@@ -338,20 +350,22 @@ impl Engine for SledEngine {
         limit: usize,
     ) -> Result<Vec<Vec<u8>>, StoreError> {
         let pairs = self.tree(tree).range(from..to).take(limit);
-        pairs.map(|pair| Ok(self.read(pair)?.0.to_vec())).collect()
+        pairs
+            .map(|pair| Ok(self.map_read_error(pair)?.0.to_vec()))
+            .collect()
     }
 }
 
 impl Drop for SledEngine {
     fn drop(&mut self) {
-        let failed = self.failure.get().is_some() || self.watch.saw_an_error();
-        if failed {
+        let has_failed = self.failure.get().is_some() || self.watchdog.has_seen_error();
+        if has_failed {
             return;
         }
-        // SAFETY: both are dropped here only, and not used afterwards. The
-        // watch goes first: it holds the database as well.
+        // SAFETY: both fields are dropped only here and are not used afterwards. The watchdog is
+        // dropped first, because it also holds a handle to the database.
         unsafe {
-            ManuallyDrop::drop(&mut self.watch);
+            ManuallyDrop::drop(&mut self.watchdog);
             ManuallyDrop::drop(&mut self.db);
         }
     }
@@ -373,25 +387,25 @@ mod tests {
     use super::*;
     use crate::{keys, parts};
 
-    /// What sled has to write between two flushes, whatever the store is given, and then
-    /// what it costs to remove that from either end.
+    /// Measures how much sled writes between two flushes while values of various sizes are inserted
+    /// and then removed in either direction.
     #[test]
-    fn sleds_queue_of_writes_stays_short() {
-        let limit = 2 * SEGMENT_BYTES as i64 - UNSYNCED_LIMIT_BYTES;
+    fn bytes_written_between_flushes_are_bounded() {
+        let limit = 2 * SEGMENT_BYTES as i64 - MAX_UNSYNCED_BYTES;
         let sizes = [100, 5_000, 20_000, 1_000_000, 5_000_000];
         let cases = sizes.map(|size| [(size, false), (size, true)]);
         for (size, backwards) in cases.into_iter().flatten() {
             let directory = tempfile::tempdir().unwrap();
             let engine = SledEngine::open(directory.path()).unwrap();
-            let mut flushed = log_position(&engine.db);
-            let mut most = 0;
+            let mut last_flush_position = log_position(&engine.db);
+            let mut max_flush_bytes = 0;
             let mut write = |writes: Vec<Write>| {
                 for batch in batches::split(writes) {
                     engine.write(batch).unwrap();
                     if engine.unflushed_bytes.load(Ordering::Relaxed) == 0 {
                         let position = log_position(&engine.db);
-                        most = most.max(position - flushed);
-                        flushed = position;
+                        max_flush_bytes = max_flush_bytes.max(position - last_flush_position);
+                        last_flush_position = position;
                     }
                 }
             };
@@ -402,14 +416,19 @@ mod tests {
                 parts::put(&mut writes, tree, &prefix, &vec![7; size]).unwrap();
             }
             write(writes);
-            let mut keys = engine.keys(tree, &[], keys::END, usize::MAX).unwrap();
+            let mut keys = engine
+                .keys(tree, &[], keys::UPPER_BOUND, usize::MAX)
+                .unwrap();
             if backwards {
                 keys.reverse();
             }
-            let removes = keys.into_iter().map(|key| Write::Remove { tree, key });
-            write(removes.collect());
+            let removals = keys.into_iter().map(|key| Write::Remove { tree, key });
+            write(removals.collect());
 
-            assert!(most < limit, "values of {size} bytes: {most}");
+            assert!(
+                max_flush_bytes < limit,
+                "values of {size} bytes: {max_flush_bytes} bytes between flushes"
+            );
         }
     }
 }

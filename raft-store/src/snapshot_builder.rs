@@ -1,28 +1,31 @@
+//! Implementation of openraft's `RaftSnapshotBuilder`: turns a point-in-time copy of the state
+//! machine into a snapshot on disk.
+
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::{RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError};
 
 use crate::meter::MeterPosition;
-use crate::snapshot_store::{SnapshotStore, as_snapshot};
-use crate::state_machine_store::Captured;
+use crate::snapshot_store::{SnapshotStore, to_raft_snapshot};
+use crate::state_machine_store::CapturedState;
 use crate::{Offload, SnapshotEncoder, StoreError, StoreMeter, StoreTypes};
 
-/// Encodes and stores one captured state, while applying goes on.
+/// Encodes and stores one captured state while later entries continue to be applied.
 pub struct SnapshotBuilder<C: StoreTypes> {
     snapshots: Arc<SnapshotStore<C>>,
-    /// A mutex only because openraft wants its builders `Sync`.
-    captured: Mutex<Result<Captured, StoreError>>,
+    /// The mutex is needed only because openraft requires builders to be `Sync`.
+    captured: Mutex<Result<CapturedState, StoreError>>,
     offload: Offload,
     meter: StoreMeter,
-    /// Where on the meter the state was captured.
+    /// How much log had been applied when the state was captured.
     position: MeterPosition,
 }
 
 impl<C: StoreTypes> SnapshotBuilder<C> {
     pub(crate) fn new(
         snapshots: Arc<SnapshotStore<C>>,
-        captured: Result<Captured, StoreError>,
+        captured: Result<CapturedState, StoreError>,
         offload: Offload,
         meter: StoreMeter,
     ) -> Self {
@@ -37,42 +40,47 @@ impl<C: StoreTypes> SnapshotBuilder<C> {
     }
 
     async fn build(&mut self) -> Result<Snapshot<C>, StoreError> {
-        let used_up = Err(StoreError::machine("snapshot", "it was built already"));
+        let already_built = Err(StoreError::machine(
+            "snapshot",
+            "this builder has already been used",
+        ));
         let captured = self.captured.get_mut();
         let captured = captured.unwrap_or_else(PoisonError::into_inner);
-        let (mut image, applied) = std::mem::replace(captured, used_up)?;
+        let (mut encoder, applied) = std::mem::replace(captured, already_built)?;
         let mut writer = self.snapshots.begin();
         loop {
-            let (rest, chunk) = next_chunk(image, self.offload).await?;
+            let (returned_encoder, chunk) = next_chunk(encoder, self.offload).await?;
             let Some(chunk) = chunk else { break };
-            image = rest;
+            encoder = returned_encoder;
             writer.push(&chunk).await?;
         }
         let meta = SnapshotMeta {
-            last_log_id: applied.last,
+            last_log_id: applied.last_log_id,
             snapshot_id: applied.snapshot_id(writer.digest()),
             last_membership: applied.membership,
         };
         let stored = writer.commit(&meta).await?;
-        self.meter.snapshot_taken(self.position, stored.bytes());
-        Ok(as_snapshot(stored))
+        self.meter
+            .record_snapshot(self.position, stored.total_bytes());
+        Ok(to_raft_snapshot(stored))
     }
 }
 
+/// Encodes the next chunk where `offload` says, and hands the encoder back with it.
 async fn next_chunk(
-    mut image: Box<dyn SnapshotEncoder>,
+    mut encoder: Box<dyn SnapshotEncoder>,
     offload: Offload,
 ) -> Result<(Box<dyn SnapshotEncoder>, Option<Vec<u8>>), StoreError> {
     match offload {
         Offload::Inline => {
-            let chunk = image.next_chunk();
+            let chunk = encoder.next_chunk();
             tokio::task::yield_now().await;
-            Ok((image, chunk))
+            Ok((encoder, chunk))
         }
         Offload::Blocking => {
             let encode = move || {
-                let chunk = image.next_chunk();
-                (image, chunk)
+                let chunk = encoder.next_chunk();
+                (encoder, chunk)
             };
             let encoded = tokio::task::spawn_blocking(encode).await;
             encoded.map_err(|error| StoreError::machine("snapshot encoding", error))
@@ -90,7 +98,7 @@ impl<C: StoreTypes> fmt::Debug for SnapshotBuilder<C> {
 
 impl<C: StoreTypes> RaftSnapshotBuilder<C> for SnapshotBuilder<C> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<C>, StorageError<u64>> {
-        let built = self.build().await;
-        Ok(built.inspect_err(|error| self.snapshots.health().fail(error))?)
+        let result = self.build().await;
+        Ok(result.inspect_err(|error| self.snapshots.health().fail(error))?)
     }
 }

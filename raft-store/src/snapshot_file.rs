@@ -1,3 +1,5 @@
+//! The snapshot data type exchanged with openraft, and the digest that protects its chunks.
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -7,11 +9,11 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::StoreError;
 use crate::snapshot_store::StoredSnapshot;
 
-/// A snapshot as openraft passes it around: chunks in order and their digest.
+/// The contents of a snapshot: an ordered list of chunks and their digest.
 ///
-/// A received one is in memory. One of our own stays on disk and is read chunk
-/// by chunk while it is sent, so sending needs no copy of the state in memory;
-/// its chunks stay on disk as long as some `SnapshotFile` refers to them.
+/// A snapshot received from another node is held in memory. A local one is read from disk chunk by
+/// chunk, so sending it needs no in-memory copy of the state. Its chunks are not deleted while a
+/// `SnapshotFile` refers to them.
 #[derive(Clone, Default)]
 pub struct SnapshotFile {
     digest: u128,
@@ -25,16 +27,17 @@ enum Chunks {
 }
 
 impl SnapshotFile {
-    /// Chunks that came with a digest; [`SnapshotFile::verify`] compares them.
-    pub fn received(chunks: Vec<Bytes>, digest: u128) -> Self {
+    /// Wraps chunks and their expected digest. Use [`SnapshotFile::verify`] to check that they
+    /// match.
+    pub fn with_digest(chunks: Vec<Bytes>, digest: u128) -> Self {
         let chunks = Chunks::Memory(chunks);
         Self { digest, chunks }
     }
 
-    /// Chunks whose digest is computed here.
+    /// Wraps chunks and computes their digest.
     pub fn from_chunks(chunks: Vec<Bytes>) -> Self {
-        let digest = digest_of(&chunks);
-        Self::received(chunks, digest)
+        let digest = compute_digest(&chunks);
+        Self::with_digest(chunks, digest)
     }
 
     pub(crate) fn stored(snapshot: Arc<StoredSnapshot>) -> Self {
@@ -44,7 +47,7 @@ impl SnapshotFile {
         }
     }
 
-    /// xxh3-128 over length and bytes of every chunk, in order.
+    /// The xxh3-128 hash of the length and contents of every chunk, in order.
     pub fn digest(&self) -> u128 {
         self.digest
     }
@@ -56,37 +59,37 @@ impl SnapshotFile {
         }
     }
 
-    /// Bytes of all chunks together.
-    pub fn bytes(&self) -> u64 {
+    /// The total size of all chunks.
+    pub fn total_bytes(&self) -> u64 {
         match &self.chunks {
             Chunks::Memory(chunks) => chunks.iter().map(|chunk| chunk.len() as u64).sum(),
-            Chunks::Stored(snapshot) => snapshot.bytes(),
+            Chunks::Stored(snapshot) => snapshot.total_bytes(),
         }
     }
 
-    /// One chunk, read from disk if it is there: call it where blocking for
-    /// about a millisecond does no harm. Beyond the end it is an error.
+    /// Returns one chunk, or an error if `index` is out of range. For a stored snapshot this reads
+    /// the disk and may block for about a millisecond.
     pub fn chunk(&self, index: usize) -> Result<Bytes, StoreError> {
         match &self.chunks {
             Chunks::Memory(chunks) => chunks.get(index).cloned().ok_or_else(|| {
                 let count = chunks.len();
                 StoreError::corrupt(
                     "snapshot",
-                    format!("chunk {index} of {count} was asked for"),
+                    format!("chunk index {index} is out of range for {count} chunks"),
                 )
             }),
             Chunks::Stored(snapshot) => snapshot.chunk(index),
         }
     }
 
-    /// All chunks.
+    /// Reads all chunks into memory.
     pub fn chunks(&self) -> Result<Vec<Bytes>, StoreError> {
         (0..self.chunk_count())
             .map(|index| self.chunk(index))
             .collect()
     }
 
-    /// Whether the chunks are what the digest says.
+    /// Returns whether the chunks match the digest.
     pub fn verify(&self) -> Result<bool, StoreError> {
         let mut hasher = ChunkHasher::default();
         for index in 0..self.chunk_count() {
@@ -107,18 +110,18 @@ impl fmt::Debug for SnapshotFile {
         formatter
             .debug_struct("SnapshotFile")
             .field("chunks", &self.chunk_count())
-            .field("bytes", &self.bytes())
+            .field("bytes", &self.total_bytes())
             .field("digest", &format_args!("{:032x}", self.digest))
             .finish()
     }
 }
 
-/// The digest of a snapshot, chunk by chunk.
+/// Computes a snapshot's digest incrementally.
 #[derive(Default)]
 pub(crate) struct ChunkHasher(Xxh3);
 
 impl ChunkHasher {
-    /// With its length: moving a border between chunks changes the digest.
+    /// Hashes the length too, so that moving a chunk boundary changes the digest.
     pub(crate) fn update(&mut self, chunk: &[u8]) {
         self.0.update(&(chunk.len() as u64).to_le_bytes());
         self.0.update(chunk);
@@ -129,7 +132,7 @@ impl ChunkHasher {
     }
 }
 
-fn digest_of(chunks: &[Bytes]) -> u128 {
+fn compute_digest(chunks: &[Bytes]) -> u128 {
     let mut hasher = ChunkHasher::default();
     for chunk in chunks {
         hasher.update(chunk);
@@ -143,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_covers_bytes_borders_and_order() {
+    fn digest_covers_contents_boundaries_and_order() {
         let file = |chunks: &[&'static str]| {
             SnapshotFile::from_chunks(chunks.iter().map(|chunk| Bytes::from(*chunk)).collect())
         };
@@ -156,8 +159,8 @@ mod tests {
             file(&["ab"]),
         ] {
             assert_ne!(other.digest(), original.digest());
-            let claimed = SnapshotFile::received(other.chunks().unwrap(), original.digest());
-            assert!(!claimed.verify().unwrap());
+            let mismatched = SnapshotFile::with_digest(other.chunks().unwrap(), original.digest());
+            assert!(!mismatched.verify().unwrap());
         }
         assert!(original.chunk(2).is_err());
     }

@@ -1,3 +1,8 @@
+//! Stores Raft snapshots in the key-value engine and deletes the ones that have been replaced.
+//!
+//! A snapshot's chunks are written first, under a new sequence number. The record that points to
+//! them is written and synced last, so a crash never leaves an incomplete snapshot current.
+
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -13,27 +18,26 @@ use crate::{
     Engine, SnapshotFile, StoreError, StoreHealth, StoreTypes, Tree, Write, keys, parts, record,
 };
 
-/// The snapshots on disk. Chunks are written first, under a sequence number of
-/// their own; the record that names them is written and synced last. So there
-/// is always exactly one current snapshot, or none.
+/// Tracks the current snapshot, if any, and creates new ones.
 pub(crate) struct SnapshotStore<C: StoreTypes> {
     engine: Arc<dyn Engine>,
     jobs: mpsc::Sender<Job<C>>,
     health: StoreHealth,
-    group_bytes: usize,
+    /// Pending chunks are written and synced once they reach this size.
+    sync_bytes: usize,
     state: Mutex<State>,
-    /// One commit at a time, so that an older snapshot never replaces a newer.
-    commit: tokio::sync::Mutex<()>,
+    /// Serialises commits, so that an older snapshot never replaces a newer one.
+    commit_lock: tokio::sync::Mutex<()>,
 }
 
 struct State {
     current: Option<Arc<StoredSnapshot>>,
     next_sequence: u64,
-    /// Replaced, but perhaps still being sent to somebody.
+    /// Replaced snapshots that may still be in transfer to another node, by sequence number.
     retired: Vec<(u64, Weak<StoredSnapshot>)>,
 }
 
-/// A complete snapshot on disk. While one of these lives, its chunks stay.
+/// A complete snapshot on disk. Its chunks are not deleted while this value is alive.
 pub(crate) struct StoredSnapshot {
     engine: Arc<dyn Engine>,
     record: SnapshotRecord,
@@ -52,30 +56,32 @@ impl StoredSnapshot {
         self.record.digest
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
-        self.record.bytes
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.record.total_bytes
     }
 
     pub(crate) fn chunk_count(&self) -> usize {
-        self.record.chunks as usize
+        self.record.chunk_count as usize
     }
 
     pub(crate) fn chunk(&self, index: usize) -> Result<Bytes, StoreError> {
-        let count = self.record.chunks;
-        let place = || {
+        let count = self.record.chunk_count;
+        let location = || {
             format!(
                 "snapshot {}, chunk {index} of {count}",
                 self.record.sequence
             )
         };
-        let number = u32::try_from(index).ok().filter(|number| *number < count);
-        let number =
-            number.ok_or_else(|| StoreError::corrupt(place(), "there is no such chunk"))?;
-        let prefix = keys::chunk(self.record.sequence, number);
-        let sealed = parts::get(self.engine.as_ref(), Tree::Snapshot, &prefix)?;
-        let sealed = sealed.ok_or_else(|| StoreError::corrupt(place(), "it is missing"))?;
-        let body = frame::open_raw(record::CHUNK, &sealed)
-            .map_err(|error| StoreError::frame(place(), &error))?;
+        let chunk_index = u32::try_from(index)
+            .ok()
+            .filter(|chunk_index| *chunk_index < count);
+        let chunk_index =
+            chunk_index.ok_or_else(|| StoreError::corrupt(location(), "there is no such chunk"))?;
+        let prefix = keys::chunk(self.record.sequence, chunk_index);
+        let encoded = parts::get(self.engine.as_ref(), Tree::Snapshot, &prefix)?;
+        let encoded = encoded.ok_or_else(|| StoreError::corrupt(location(), "it is missing"))?;
+        let body = frame::decode_raw(record::CHUNK, &encoded)
+            .map_err(|error| StoreError::from_frame_error(location(), &error))?;
         Ok(Bytes::copy_from_slice(body))
     }
 }
@@ -94,24 +100,24 @@ impl<C: StoreTypes> SnapshotStore<C> {
         engine: Arc<dyn Engine>,
         jobs: mpsc::Sender<Job<C>>,
         health: StoreHealth,
-        group_bytes: usize,
+        sync_bytes: usize,
         current: Option<Arc<StoredSnapshot>>,
     ) -> Self {
-        let last = current
+        let last_sequence = current
             .as_ref()
             .map_or(0, |snapshot| snapshot.record.sequence);
         let state = State {
             current,
-            next_sequence: last + 1,
+            next_sequence: last_sequence + 1,
             retired: Vec::new(),
         };
         Self {
             engine,
             jobs,
             health,
-            group_bytes,
+            sync_bytes,
             state: Mutex::new(state),
-            commit: tokio::sync::Mutex::new(()),
+            commit_lock: tokio::sync::Mutex::new(()),
         }
     }
 
@@ -121,10 +127,10 @@ impl<C: StoreTypes> SnapshotStore<C> {
 
     pub(crate) fn current(&self) -> Option<Snapshot<C>> {
         let current = self.lock().current.clone();
-        current.map(as_snapshot)
+        current.map(to_raft_snapshot)
     }
 
-    /// Starts a snapshot; nothing of it counts until it is committed.
+    /// Starts writing a snapshot. It has no effect until it is committed.
     pub(crate) fn begin(&self) -> SnapshotWriter<'_, C> {
         let mut state = self.lock();
         let sequence = state.next_sequence;
@@ -132,72 +138,73 @@ impl<C: StoreTypes> SnapshotStore<C> {
         SnapshotWriter {
             store: self,
             sequence,
-            chunks: 0,
-            bytes: 0,
+            chunk_count: 0,
+            total_bytes: 0,
             hasher: ChunkHasher::default(),
             pending: Vec::new(),
             pending_bytes: 0,
         }
     }
 
-    /// Tells the worker that an installation failed: what waits for it fails.
-    pub(crate) async fn abandon(&self, error: &StoreError) {
+    /// Reports a failed snapshot installation, which fails all jobs that were waiting for it.
+    pub(crate) async fn abort(&self, error: &StoreError) {
         self.health.fail(error);
         let error = error.clone();
-        // A worker that is gone has nothing waiting.
-        let _ = self.jobs.send(Job::Abandon { error }).await;
+        // If the worker has exited, no jobs are waiting.
+        let _ = self.jobs.send(Job::Abort { error }).await;
     }
 
-    /// Makes `record` current and removes the one before it. Returns what is
-    /// current then: an even newer snapshot may have come first.
+    /// Makes `record` the current snapshot and deletes replaced ones that are no longer in use. If
+    /// a newer snapshot was committed first, discards `record` instead. Returns the current
+    /// snapshot.
     async fn commit(&self, record: SnapshotRecord) -> Result<Arc<StoredSnapshot>, StoreError> {
-        let _one_at_a_time = self.commit.lock().await;
+        let _commit_guard = self.commit_lock.lock().await;
         let current = self.lock().current.clone();
         if let Some(current) = current
             && current.meta().last_log_id > record.meta().last_log_id
         {
-            self.sweep(record.sequence).await?;
+            self.delete_chunks(record.sequence).await?;
             return Ok(current);
         }
         let (done, synced) = oneshot::channel();
         let put = Write::Put {
             tree: Tree::Meta,
             key: keys::SNAPSHOT.to_vec(),
-            value: frame::seal(record::SNAPSHOT, &record),
+            value: frame::encode(record::SNAPSHOT, &record),
         };
         let job = Job::CommitSnapshot {
             writes: vec![put],
-            covers: record.meta().last_log_id,
+            last_log_id: record.meta().last_log_id,
             done,
         };
-        self.send(job, synced).await?;
+        self.send_and_wait(job, synced).await?;
         let snapshot = Arc::new(StoredSnapshot::new(Arc::clone(&self.engine), record));
-        let unneeded = self.lock().replace(Arc::clone(&snapshot));
-        for sequence in unneeded {
-            self.sweep(sequence).await?;
+        let unused = self.lock().set_current(Arc::clone(&snapshot));
+        for sequence in unused {
+            self.delete_chunks(sequence).await?;
         }
         Ok(snapshot)
     }
 
-    async fn send(
+    async fn send_and_wait(
         &self,
         job: Job<C>,
         done: oneshot::Receiver<Result<(), StoreError>>,
     ) -> Result<(), StoreError> {
-        let stopped = || self.health.error().unwrap_or(StoreError::Stopped);
-        self.jobs.send(job).await.map_err(|_| stopped())?;
-        done.await.unwrap_or_else(|_| Err(stopped()))
+        let stop_error = || self.health.error().unwrap_or(StoreError::Stopped);
+        self.jobs.send(job).await.map_err(|_| stop_error())?;
+        done.await.unwrap_or_else(|_| Err(stop_error()))
     }
 
-    /// Lets the worker remove the chunks of one snapshot when it has time.
-    async fn sweep(&self, sequence: u64) -> Result<(), StoreError> {
-        let sweep = RangeDelete {
+    /// Asks the I/O worker to delete the chunks of one snapshot in the background.
+    async fn delete_chunks(&self, sequence: u64) -> Result<(), StoreError> {
+        let range = RangeDelete {
             tree: Tree::Snapshot,
             from: keys::snapshot(sequence),
             to: keys::snapshot(sequence + 1),
         };
-        let sent = self.jobs.send(Job::Sweep(sweep)).await;
-        sent.map_err(|_| self.health.error().unwrap_or(StoreError::Stopped))
+        let result = self.jobs.send(Job::DeleteRange(range)).await;
+        result.map_err(|_| self.health.error().unwrap_or(StoreError::Stopped))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -206,26 +213,27 @@ impl<C: StoreTypes> SnapshotStore<C> {
 }
 
 impl State {
-    /// Returns the sequences that nobody needs any more.
-    fn replace(&mut self, snapshot: Arc<StoredSnapshot>) -> Vec<u64> {
+    /// Makes `snapshot` current. Returns the sequence numbers of replaced snapshots that are no
+    /// longer referenced.
+    fn set_current(&mut self, snapshot: Arc<StoredSnapshot>) -> Vec<u64> {
         if let Some(old) = self.current.replace(snapshot) {
             self.retired
                 .push((old.record.sequence, Arc::downgrade(&old)));
         }
-        let (needed, unneeded) = std::mem::take(&mut self.retired)
+        let (in_use, unused) = std::mem::take(&mut self.retired)
             .into_iter()
             .partition(|(_, snapshot)| snapshot.strong_count() > 0);
-        self.retired = needed;
-        unneeded.into_iter().map(|(sequence, _)| sequence).collect()
+        self.retired = in_use;
+        unused.into_iter().map(|(sequence, _)| sequence).collect()
     }
 }
 
-/// Writes the chunks of one snapshot, a group at a time.
+/// Writes the chunks of one snapshot, syncing after every `sync_bytes`.
 pub(crate) struct SnapshotWriter<'store, C: StoreTypes> {
     store: &'store SnapshotStore<C>,
     sequence: u64,
-    chunks: u32,
-    bytes: u64,
+    chunk_count: u32,
+    total_bytes: u64,
     hasher: ChunkHasher,
     pending: Vec<Write>,
     pending_bytes: usize,
@@ -233,14 +241,14 @@ pub(crate) struct SnapshotWriter<'store, C: StoreTypes> {
 
 impl<C: StoreTypes> SnapshotWriter<'_, C> {
     pub(crate) async fn push(&mut self, chunk: &[u8]) -> Result<(), StoreError> {
-        let sealed = frame::seal_raw(record::CHUNK, chunk);
-        let prefix = keys::chunk(self.sequence, self.chunks);
-        parts::put(&mut self.pending, Tree::Snapshot, &prefix, &sealed)?;
+        let encoded = frame::encode_raw(record::CHUNK, chunk);
+        let prefix = keys::chunk(self.sequence, self.chunk_count);
+        parts::put(&mut self.pending, Tree::Snapshot, &prefix, &encoded)?;
         self.hasher.update(chunk);
-        self.chunks += 1;
-        self.bytes += chunk.len() as u64;
-        self.pending_bytes += sealed.len();
-        if self.pending_bytes >= self.store.group_bytes {
+        self.chunk_count += 1;
+        self.total_bytes += chunk.len() as u64;
+        self.pending_bytes += encoded.len();
+        if self.pending_bytes >= self.store.sync_bytes {
             self.write_pending().await?;
         }
         Ok(())
@@ -254,10 +262,16 @@ impl<C: StoreTypes> SnapshotWriter<'_, C> {
         mut self,
         meta: &SnapshotMeta<u64, EmptyNode>,
     ) -> Result<Arc<StoredSnapshot>, StoreError> {
-        // The chunks are durable before the record that names them is written.
+        // The chunks must be durable before the record that points to them is written.
         self.write_pending().await?;
         let digest = self.digest();
-        let record = SnapshotRecord::new(meta, self.sequence, self.chunks, self.bytes, digest);
+        let record = SnapshotRecord::new(
+            meta,
+            self.sequence,
+            self.chunk_count,
+            self.total_bytes,
+            digest,
+        );
         self.store.commit(record).await
     }
 
@@ -268,11 +282,13 @@ impl<C: StoreTypes> SnapshotWriter<'_, C> {
         self.pending_bytes = 0;
         let writes = std::mem::take(&mut self.pending);
         let (done, synced) = oneshot::channel();
-        self.store.send(Job::Durable { writes, done }, synced).await
+        self.store
+            .send_and_wait(Job::WriteSynced { writes, done }, synced)
+            .await
     }
 }
 
-pub(crate) fn as_snapshot<C: StoreTypes>(stored: Arc<StoredSnapshot>) -> Snapshot<C> {
+pub(crate) fn to_raft_snapshot<C: StoreTypes>(stored: Arc<StoredSnapshot>) -> Snapshot<C> {
     Snapshot {
         meta: stored.meta(),
         snapshot: Box::new(SnapshotFile::stored(stored)),

@@ -1,3 +1,6 @@
+//! Implementation of openraft's `RaftStateMachine` on top of an in-memory
+//! [`Machine`](crate::Machine): applies committed entries, and captures and installs snapshots.
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard};
@@ -10,53 +13,54 @@ use openraft::{
 };
 use quorate_model::mutant::Mutant;
 
-use crate::machine::AnyMachine;
+use crate::machine::DynMachine;
 use crate::snapshot_store::SnapshotStore;
 use crate::{
     Capture, MachineError, Offload, SnapshotBuilder, SnapshotEncoder, SnapshotFile, StoreConfig,
     StoreError, StoreHealth, StoreMeter, StoreTypes,
 };
 
-/// What the log costs on disk beyond the payload, about.
+/// Approximate on-disk size of a log entry, excluding its payload.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
-/// Drives the machine: applies entries, captures and restores snapshots.
+/// The state machine storage handed to openraft.
 pub struct StateMachineStore<C: StoreTypes> {
     machine: SharedMachine<C>,
     snapshots: Arc<SnapshotStore<C>>,
-    applied: Applied,
-    /// Where else a snapshot may end, oldest first. The first is where the last one did.
-    landmarks: VecDeque<Applied>,
+    applied: AppliedState,
+    /// Log positions at which the machine may still choose to capture a snapshot, oldest first. The
+    /// first is the position of the previous snapshot.
+    snapshot_points: VecDeque<AppliedState>,
     meter: StoreMeter,
     config: StoreConfig,
-    /// The state before the newest entry, for the planted bug.
-    outdated: Mutex<Option<Box<dyn SnapshotEncoder>>>,
+    /// Mutation testing only: the state before the newest entry, for `Mutant::SnapshotOffByOne`.
+    stale_capture: Mutex<Option<Box<dyn SnapshotEncoder>>>,
 }
 
-pub(crate) type SharedMachine<C> = Arc<RwLock<dyn AnyMachine<<C as RaftTypeConfig>::R>>>;
+pub(crate) type SharedMachine<C> = Arc<RwLock<dyn DynMachine<<C as RaftTypeConfig>::R>>>;
 
-/// A copy of the state, and where the log stood then.
-pub(crate) type Captured = (Box<dyn SnapshotEncoder>, Applied);
+/// A point-in-time copy of the state, and the log position that it reflects.
+pub(crate) type CapturedState = (Box<dyn SnapshotEncoder>, AppliedState);
 
-/// Up to where the machine's state reaches.
+/// The last log entry and the membership that a state reflects.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Applied {
-    pub(crate) last: Option<LogId<u64>>,
+pub(crate) struct AppliedState {
+    pub(crate) last_log_id: Option<LogId<u64>>,
     pub(crate) membership: StoredMembership<u64, EmptyNode>,
 }
 
-impl Applied {
+impl AppliedState {
     pub(crate) fn from_meta(meta: &SnapshotMeta<u64, EmptyNode>) -> Self {
         Self {
-            last: meta.last_log_id,
+            last_log_id: meta.last_log_id,
             membership: meta.last_membership.clone(),
         }
     }
 
-    /// Position and content: equal ids are equal snapshots.
+    /// Builds an ID from the log position and the digest, so that equal IDs imply equal snapshots.
     pub(crate) fn snapshot_id(&self, digest: u128) -> String {
         let (term, index) = self
-            .last
+            .last_log_id
             .map_or((0, 0), |last| (last.leader_id.term, last.index));
         format!("{term}-{index}-{digest:032x}")
     }
@@ -66,18 +70,18 @@ impl<C: StoreTypes> StateMachineStore<C> {
     pub(crate) fn new(
         machine: SharedMachine<C>,
         snapshots: Arc<SnapshotStore<C>>,
-        applied: Applied,
+        applied: AppliedState,
         meter: StoreMeter,
         config: StoreConfig,
     ) -> Self {
         Self {
             machine,
             snapshots,
-            landmarks: VecDeque::from([applied.clone()]),
+            snapshot_points: VecDeque::from([applied.clone()]),
             applied,
             meter,
             config,
-            outdated: Mutex::new(None),
+            stale_capture: Mutex::new(None),
         }
     }
 
@@ -86,33 +90,33 @@ impl<C: StoreTypes> StateMachineStore<C> {
     }
 
     fn apply_entry(&mut self, entry: Entry<C>) -> Result<C::R, StoreError> {
-        self.keep_outdated()?;
+        self.save_stale_capture()?;
         let index = entry.log_id.index;
         let mut bytes = ENTRY_OVERHEAD_BYTES;
-        // Locked per entry, so that readers get their turn in between.
-        let mut machine = lock(&*self.machine)?;
+        // Lock once per entry, so that readers can run between entries.
+        let mut machine = write_lock(&*self.machine)?;
         let reply = match entry.payload {
             EntryPayload::Normal(payload) => {
                 bytes += payload.0.len() as u64;
-                let applied = machine.apply(index, &payload.0);
-                applied.map_err(|error| StoreError::machine(format!("entry {index}"), error))?
+                let result = machine.apply(index, &payload.0);
+                result.map_err(|error| StoreError::machine(format!("entry {index}"), error))?
             }
             EntryPayload::Blank => machine.skip(index),
             EntryPayload::Membership(membership) => {
                 let reply = match membership.get_joint_config().as_slice() {
-                    [voters] => machine.note_voters(index, voters),
+                    [voters] => machine.apply_voters(index, voters),
                     _ => machine.skip(index),
                 };
                 self.applied.membership = StoredMembership::new(Some(entry.log_id), membership);
                 reply
             }
         };
-        self.applied.last = Some(entry.log_id);
-        if machine.is_landmark() {
-            self.landmarks.push_back(self.applied.clone());
+        self.applied.last_log_id = Some(entry.log_id);
+        if machine.is_snapshot_point() {
+            self.snapshot_points.push_back(self.applied.clone());
         }
         drop(machine);
-        self.meter.add_applied(bytes);
+        self.meter.record_applied(bytes);
         Ok(reply)
     }
 
@@ -121,109 +125,124 @@ impl<C: StoreTypes> StateMachineStore<C> {
         meta: &SnapshotMeta<u64, EmptyNode>,
         file: &SnapshotFile,
     ) -> Result<(), StoreError> {
-        let refused = |detail: String| StoreError::SnapshotRefused {
+        let rejected = |detail: String| StoreError::SnapshotRejected {
             snapshot: meta.snapshot_id.clone(),
             detail,
         };
         if !file.verify()? {
-            let detail = "its chunks are not what its digest says; it has to be sent again";
-            return Err(refused(detail.to_owned()));
+            let detail = "its chunks do not match its digest; it must be sent again";
+            return Err(rejected(detail.to_owned()));
         }
         let chunks = file.chunks()?;
         let mut writer = self.snapshots.begin();
         for chunk in &chunks {
             writer.push(chunk).await?;
         }
-        // Before the commit: a snapshot that the machine can't read must not
-        // become the one that the next start depends on.
-        let last = meta.last_log_id.map(|last| last.index);
-        self.restore(last, chunks)
+        // Restore before committing: the next startup must not depend on a snapshot that the
+        // machine cannot decode.
+        let last_index = meta.last_log_id.map(|last_index| last_index.index);
+        self.restore(last_index, chunks)
             .await?
-            .map_err(|error| refused(error.to_string()))?;
+            .map_err(|error| rejected(error.to_string()))?;
         let position = self.meter.position();
         let stored = writer.commit(meta).await?;
-        self.meter.snapshot_taken(position, stored.bytes());
-        self.applied = Applied::from_meta(meta);
-        self.landmarks = VecDeque::from([self.applied.clone()]);
+        self.meter.record_snapshot(position, stored.total_bytes());
+        self.applied = AppliedState::from_meta(meta);
+        self.snapshot_points = VecDeque::from([self.applied.clone()]);
         Ok(())
     }
 
     async fn restore(
         &self,
-        last: Option<u64>,
+        last_index: Option<u64>,
         chunks: Vec<Bytes>,
     ) -> Result<Result<(), MachineError>, StoreError> {
         match self.config.offload {
-            Offload::Inline => restore(&*self.machine, last, &chunks),
+            Offload::Inline => restore_machine(&*self.machine, last_index, &chunks),
             Offload::Blocking => {
                 let machine = Arc::clone(&self.machine);
-                let restoring =
-                    tokio::task::spawn_blocking(move || restore(&*machine, last, &chunks));
-                let restored = restoring.await;
-                restored.map_err(|error| StoreError::machine("snapshot restoring", error))?
+                let task = tokio::task::spawn_blocking(move || {
+                    restore_machine(&*machine, last_index, &chunks)
+                });
+                let restored = task.await;
+                restored.map_err(|error| StoreError::machine("snapshot restore", error))?
             }
         }
     }
 
-    fn capture(&mut self) -> Result<Captured, StoreError> {
-        if self.config.planted.is(Mutant::SnapshotOffByOne)
-            && let Some(image) = self.take_outdated()
+    fn capture(&mut self) -> Result<CapturedState, StoreError> {
+        if self.config.mutant.is(Mutant::SnapshotOffByOne)
+            && let Some(encoder) = self.take_stale_capture()
         {
-            return Ok((image, self.applied.clone()));
+            return Ok((encoder, self.applied.clone()));
         }
-        let Capture { image, after } = self.machine.read().map_err(|_| broken())?.capture();
-        let Some(after) = after else {
-            return Ok((image, self.applied.clone()));
+        let Capture {
+            encoder,
+            last_index,
+        } = self.machine.read().map_err(|_| poisoned_error())?.capture();
+        let Some(last_index) = last_index else {
+            return Ok((encoder, self.applied.clone()));
         };
-        let is_before = |it: &Applied| it.last.is_none_or(|last| last.index < after);
-        while self.landmarks.len() > 1 && self.landmarks.front().is_some_and(is_before) {
-            self.landmarks.pop_front();
+        let is_before =
+            |point: &AppliedState| point.last_log_id.is_none_or(|last| last.index < last_index);
+        while self.snapshot_points.len() > 1 && self.snapshot_points.front().is_some_and(is_before)
+        {
+            self.snapshot_points.pop_front();
         }
-        let landmark = self.landmarks.front().cloned().unwrap_or_default();
-        let found = landmark.last.map(|last| last.index);
-        assert_eq!(found, Some(after), "a state that is no landmark");
-        Ok((image, landmark))
+        let snapshot_point = self.snapshot_points.front().cloned().unwrap_or_default();
+        let point_index = snapshot_point.last_log_id.map(|last| last.index);
+        assert_eq!(
+            point_index,
+            Some(last_index),
+            "the captured state is not at a snapshot point"
+        );
+        Ok((encoder, snapshot_point))
     }
 
-    fn keep_outdated(&mut self) -> Result<(), StoreError> {
-        if self.config.planted.is(Mutant::SnapshotOffByOne) {
-            let capture = lock(&*self.machine)?.capture();
-            self.outdated = Mutex::new(Some(capture.image));
+    fn save_stale_capture(&mut self) -> Result<(), StoreError> {
+        if self.config.mutant.is(Mutant::SnapshotOffByOne) {
+            let capture = write_lock(&*self.machine)?.capture();
+            self.stale_capture = Mutex::new(Some(capture.encoder));
         }
         Ok(())
     }
 
-    fn take_outdated(&self) -> Option<Box<dyn SnapshotEncoder>> {
-        self.outdated.lock().ok().and_then(|mut image| image.take())
+    fn take_stale_capture(&self) -> Option<Box<dyn SnapshotEncoder>> {
+        self.stale_capture
+            .lock()
+            .ok()
+            .and_then(|mut encoder| encoder.take())
     }
 }
 
-/// An error of the machine is the inner one. Nothing else changes the machine
-/// meanwhile: who restores is who applies.
-pub(crate) fn restore<R>(
-    machine: &RwLock<dyn AnyMachine<R>>,
-    last: Option<u64>,
+/// Decodes a snapshot under the read lock, then swaps it in under the write lock. The machine
+/// cannot change in between, because the same task restores snapshots and applies entries.
+///
+/// The inner error means that the machine rejected the snapshot.
+pub(crate) fn restore_machine<R>(
+    machine: &RwLock<dyn DynMachine<R>>,
+    last_index: Option<u64>,
     chunks: &[Bytes],
 ) -> Result<Result<(), MachineError>, StoreError> {
-    let restored = machine.read().map_err(|_| broken())?.restore(last, chunks);
+    let restored = machine
+        .read()
+        .map_err(|_| poisoned_error())?
+        .restore(last_index, chunks);
     let state = match restored {
         Ok(state) => state,
         Err(error) => return Ok(Err(error)),
     };
-    // Dropped when the lock is free again.
-    let _before = lock(machine)?.replace(state);
+    // Binding the old state drops it after the lock is released.
+    let _previous = write_lock(machine)?.replace(state);
     Ok(Ok(()))
 }
 
-fn lock<M: ?Sized>(machine: &RwLock<M>) -> Result<RwLockWriteGuard<'_, M>, StoreError> {
-    machine.write().map_err(|_| broken())
+fn write_lock<M: ?Sized>(machine: &RwLock<M>) -> Result<RwLockWriteGuard<'_, M>, StoreError> {
+    machine.write().map_err(|_| poisoned_error())
 }
 
-fn broken() -> StoreError {
-    StoreError::machine(
-        "an earlier entry",
-        "it panicked there, its state is unknown",
-    )
+fn poisoned_error() -> StoreError {
+    StoreError::machine("an earlier entry", "it panicked, so its state is unknown")
 }
 
 impl<C: StoreTypes> fmt::Debug for StateMachineStore<C> {
@@ -242,7 +261,7 @@ impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
     async fn applied_state(
         &mut self,
     ) -> Result<(Option<LogId<u64>>, StoredMembership<u64, EmptyNode>), StorageError<u64>> {
-        Ok((self.applied.last, self.applied.membership.clone()))
+        Ok((self.applied.last_log_id, self.applied.membership.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<C::R>, StorageError<u64>>
@@ -276,11 +295,11 @@ impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
         meta: &SnapshotMeta<u64, EmptyNode>,
         snapshot: Box<SnapshotFile>,
     ) -> Result<(), StorageError<u64>> {
-        let installed = self.install(meta, &snapshot).await;
-        if let Err(error) = &installed {
-            self.snapshots.abandon(error).await;
+        let result = self.install(meta, &snapshot).await;
+        if let Err(error) = &result {
+            self.snapshots.abort(error).await;
         }
-        Ok(installed?)
+        Ok(result?)
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<C>>, StorageError<u64>> {

@@ -1,9 +1,12 @@
+//! The constraints that this store places on openraft's type configuration.
+
 use openraft::{EmptyNode, Entry, RaftTypeConfig};
 
 use crate::{Payload, SnapshotFile};
 
-/// The openraft types that this store can hold; replies and runtime are free.
-/// Nodes carry nothing: addresses are attributes in the replicated state.
+/// An openraft type configuration that this store supports. The response type and the async runtime
+/// can be chosen freely. Nodes carry no data, because their addresses are kept in the replicated
+/// state.
 pub trait StoreTypes:
     RaftTypeConfig<
         D = Payload,

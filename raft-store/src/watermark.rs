@@ -17,13 +17,13 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::StoreError;
-use crate::disk::{self, failed};
+use crate::disk::{self, io_error};
 
 const FILE_NAME: &str = "watermark";
 const MAGIC: [u8; 8] = *b"QWMARK01";
 const RECORD_BYTES: usize = 32;
 /// The copies are in different blocks, so one torn or damaged block is harmless.
-const OFFSETS: [usize; 2] = [0, 4096];
+const COPY_OFFSETS: [usize; 2] = [0, 4096];
 
 /// Neither field ever decreases, so the greater of two records is the newer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +46,7 @@ impl Record {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let field = |at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
+        let field = |offset: usize| Some(u64::from_le_bytes(*bytes.get(offset..)?.first_chunk()?));
         let record = Self {
             writes: field(8)?,
             first_segment: field(16)?,
@@ -55,6 +55,7 @@ impl Record {
     }
 }
 
+/// The open watermark file and its newest record.
 #[derive(Debug)]
 pub(crate) struct Watermark {
     path: PathBuf,
@@ -65,7 +66,7 @@ pub(crate) struct Watermark {
 impl Watermark {
     pub(crate) fn exists(directory: &Path) -> Result<bool, StoreError> {
         let path = directory.join(FILE_NAME);
-        fs::exists(&path).map_err(|error| failed("read", &path, &error))
+        fs::exists(&path).map_err(|error| io_error("read", &path, &error))
     }
 
     /// Atomically creates the watermark of an empty store. Updates overwrite it in place.
@@ -78,7 +79,7 @@ impl Watermark {
         };
         File::create(&temporary)
             .and_then(|file| write_copies(&file, record).and_then(|()| file.sync_all()))
-            .map_err(|error| failed("write", &temporary, &error))?;
+            .map_err(|error| io_error("write", &temporary, &error))?;
         disk::rename(&temporary, &path)
     }
 
@@ -86,15 +87,15 @@ impl Watermark {
         let path = directory.join(FILE_NAME);
         let bytes = fs::read(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => StoreError::corrupt(path.display(), "it is missing"),
-            _ => failed("read", &path, &error),
+            _ => io_error("read", &path, &error),
         })?;
-        let record = OFFSETS
+        let record = COPY_OFFSETS
             .into_iter()
-            .filter_map(|at| Record::decode(bytes.get(at..)?))
+            .filter_map(|offset| Record::decode(bytes.get(offset..)?))
             .max()
             .ok_or_else(|| StoreError::corrupt(path.display(), "it has no valid record"))?;
         let file = OpenOptions::new().write(true).open(&path);
-        let file = file.map_err(|error| failed("open", &path, &error))?;
+        let file = file.map_err(|error| io_error("open", &path, &error))?;
         Ok(Self { path, file, record })
     }
 
@@ -103,11 +104,11 @@ impl Watermark {
     }
 
     /// Fails if fewer writes were recovered from `data` than were acknowledged.
-    pub(crate) fn check(&self, data: &Path, recovered: u64) -> Result<(), StoreError> {
+    pub(crate) fn check(&self, data_path: &Path, recovered: u64) -> Result<(), StoreError> {
         let acknowledged = self.record.writes;
         if recovered < acknowledged {
             let detail = format!("only {recovered} of {acknowledged} acknowledged writes remain");
-            return Err(StoreError::corrupt(data.display(), detail));
+            return Err(StoreError::corrupt(data_path.display(), detail));
         }
         Ok(())
     }
@@ -115,9 +116,12 @@ impl Watermark {
     /// Records that `writes` writes are durable. Does not sync: the page cache outlives the
     /// process, and the older value left by a power loss is still a valid lower bound.
     pub(crate) fn advance(&mut self, writes: u64) -> Result<(), StoreError> {
-        assert!(writes >= self.record.writes, "the watermark moved back");
+        assert!(
+            writes >= self.record.writes,
+            "the watermark must not decrease"
+        );
         self.record.writes = writes;
-        write_copies(&self.file, self.record).map_err(|error| failed("write", &self.path, &error))
+        write_copies(&self.file, self.record).map_err(|error| io_error("write", &self.path, &error))
     }
 
     /// Like [`Self::advance`], and permits deleting the segments up to and including `segment`. Syncs,
@@ -129,8 +133,8 @@ impl Watermark {
     ) -> Result<(), StoreError> {
         self.record.first_segment = self.record.first_segment.max(segment + 1);
         self.advance(writes)?;
-        let synced = self.file.sync_data();
-        synced.map_err(|error| failed("fdatasync", &self.path, &error))
+        let result = self.file.sync_data();
+        result.map_err(|error| io_error("fdatasync", &self.path, &error))
     }
 }
 
@@ -143,9 +147,9 @@ impl Drop for Watermark {
 
 fn write_copies(file: &File, record: Record) -> io::Result<()> {
     let bytes = record.encode();
-    OFFSETS
+    COPY_OFFSETS
         .into_iter()
-        .try_for_each(|at| file.write_all_at(&bytes, at as u64))
+        .try_for_each(|offset| file.write_all_at(&bytes, offset as u64))
 }
 
 #[cfg(test)]
@@ -160,13 +164,16 @@ mod tests {
         let open = || Watermark::open(directory.path()).unwrap();
         open().advance(7).unwrap();
         let intact = fs::read(&path).unwrap();
-        for at in OFFSETS.into_iter().flat_map(|at| at..at + RECORD_BYTES) {
+        for offset in COPY_OFFSETS
+            .into_iter()
+            .flat_map(|offset| offset..offset + RECORD_BYTES)
+        {
             let mut bytes = intact.clone();
-            bytes[at] ^= 1;
+            bytes[offset] ^= 1;
             fs::write(&path, bytes).unwrap();
             let watermark = open();
-            assert!(watermark.check(&path, 6).is_err(), "byte {at}");
-            assert!(watermark.check(&path, 7).is_ok(), "byte {at}");
+            assert!(watermark.check(&path, 6).is_err(), "byte {offset}");
+            assert!(watermark.check(&path, 7).is_ok(), "byte {offset}");
         }
     }
 }

@@ -1,3 +1,8 @@
+//! Executes the I/O worker's jobs against the storage engine, in groups that share one sync.
+//!
+//! Writes are ordered so that a crash at any point leaves a log without gaps. In particular, a
+//! purge is deferred until a durable snapshot covers it. Nothing is written after the first error.
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -6,97 +11,101 @@ use openraft::storage::LogFlushed;
 use tokio::sync::oneshot;
 
 use crate::job::{Job, RangeDelete};
-use crate::log_reader::LogShared;
-use crate::recovery::successor;
+use crate::log_reader::SharedLog;
+use crate::recovery::next_key;
 use crate::{Engine, StoreError, StoreTypes, Tree, Write, batches, keys, record};
 
-/// One round stops gathering jobs at this size.
-const ROUND_BYTES: usize = 8 << 20;
+/// A write group stops accepting jobs once it reaches this size.
+const MAX_GROUP_BYTES: usize = 8 << 20;
 
-/// Keys that a sweep removes at once.
-const SLICE_KEYS: usize = 32;
+/// Number of keys removed by one background deletion step.
+const KEYS_PER_DELETE_STEP: usize = 32;
 
-/// What is swept between two rounds at most: little, so that log writes hardly wait.
-const SWEEP_SLICES: usize = 8;
+/// Maximum number of deletion steps between two write groups. Small, so that log writes are barely
+/// delayed.
+const MAX_DELETE_STEPS: usize = 8;
 
-/// Keys that are read at once when the log is truncated.
-const TRUNCATE_KEYS: usize = 10_000;
+/// Number of keys fetched per engine call when truncating the log.
+const TRUNCATE_SCAN_LIMIT: usize = 10_000;
 
-/// Carries out jobs on the engine, round by round:
+/// Executes jobs on the engine, one write group at a time:
 ///
 /// ```text
-/// take, take, ... -> write -> sync -> finish (answers) -> sweep a little
+/// add_job, add_job, ... -> write -> sync -> complete_group -> run_pending_deletes
 /// ```
 pub(crate) struct Writer<C: StoreTypes> {
     engine: Arc<dyn Engine>,
-    shared: Arc<LogShared<C>>,
-    /// One past the last entry in the engine.
+    shared: Arc<SharedLog<C>>,
+    /// One past the index of the last entry that was written or added to the current group.
     log_end: u64,
-    /// Up to where a durable snapshot reaches.
-    covered: Option<LogId<u64>>,
+    /// The last log ID included in a durable snapshot.
+    durable_snapshot: Option<LogId<u64>>,
     /// A purge that no durable snapshot covers yet.
-    held_purge: Option<LogId<u64>>,
-    /// Jobs that came after such a purge and would leave a gap in the log.
-    held: VecDeque<Job<C>>,
-    /// Held jobs that may go on now.
-    released: VecDeque<Job<C>>,
-    sweeps: VecDeque<RangeDelete>,
-    /// How far the log is committed by the note on the disk.
-    committed: Option<LogId<u64>>,
-    /// Since the last sweep.
+    deferred_purge: Option<LogId<u64>>,
+    /// Log jobs that arrived after `deferred_purge` and would leave a gap if they ran before it.
+    deferred_jobs: VecDeque<Job<C>>,
+    /// Previously deferred jobs that can now run.
+    ready_jobs: VecDeque<Job<C>>,
+    /// Key ranges that remain to be deleted in the background.
+    pending_deletes: VecDeque<RangeDelete>,
+    /// The committed log ID that was last written to the engine.
+    persisted_committed: Option<LogId<u64>>,
+    /// Number of keys written since background deletion last ran.
     written_keys: usize,
     failure: Option<StoreError>,
-    /// Written, but not synced since.
+    /// Whether anything was written since the last sync.
     dirty: bool,
 }
 
-/// What is written and synced together.
-pub(crate) struct Round<C: StoreTypes> {
+/// Jobs that are written together and share one sync.
+pub(crate) struct WriteGroup<C: StoreTypes> {
     writes: Vec<Write>,
     bytes: usize,
     last_appended: Option<u64>,
-    covers: Option<LogId<u64>>,
-    answers: Vec<Answer<C>>,
+    /// The last log ID of the newest snapshot that this group commits.
+    snapshot_log_id: Option<LogId<u64>>,
+    completions: Vec<Completion<C>>,
 }
 
-enum Answer<C: StoreTypes> {
+/// How to notify a job's sender of the result.
+enum Completion<C: StoreTypes> {
     Log(LogFlushed<C>),
     Done(oneshot::Sender<Result<(), StoreError>>),
 }
 
-impl<C: StoreTypes> Round<C> {
+impl<C: StoreTypes> WriteGroup<C> {
     pub(crate) fn new() -> Self {
         Self {
             writes: Vec::new(),
             bytes: 0,
             last_appended: None,
-            covers: None,
-            answers: Vec::new(),
+            snapshot_log_id: None,
+            completions: Vec::new(),
         }
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes >= ROUND_BYTES
+        self.bytes >= MAX_GROUP_BYTES
     }
 
-    /// Whether somebody waits for durability.
+    /// Whether any job in the group waits for durability.
     pub(crate) fn needs_sync(&self) -> bool {
-        !self.answers.is_empty()
+        !self.completions.is_empty()
     }
 
     fn add(&mut self, writes: Vec<Write>) {
-        self.bytes += writes.iter().map(batches::weight).sum::<usize>();
+        self.bytes += writes.iter().map(batches::write_cost).sum::<usize>();
         self.writes.extend(writes);
     }
 }
 
-impl<C: StoreTypes> Answer<C> {
-    fn give(self, result: &Result<(), StoreError>) {
+impl<C: StoreTypes> Completion<C> {
+    fn complete(self, result: &Result<(), StoreError>) {
         match self {
             Self::Log(callback) => {
                 callback.log_io_completed(result.clone().map_err(StoreError::into_io));
             }
-            // Whoever gave up waiting needs no answer.
+            // The receiver may have stopped waiting.
             Self::Done(done) => drop(done.send(result.clone())),
         }
     }
@@ -105,251 +114,263 @@ impl<C: StoreTypes> Answer<C> {
 impl<C: StoreTypes> Writer<C> {
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
-        shared: Arc<LogShared<C>>,
+        shared: Arc<SharedLog<C>>,
         log_end: u64,
-        covered: Option<LogId<u64>>,
+        durable_snapshot: Option<LogId<u64>>,
     ) -> Self {
         let committed = shared.lock().committed;
         Self {
             engine,
             shared,
             log_end,
-            covered,
-            held_purge: None,
-            held: VecDeque::new(),
-            released: VecDeque::new(),
-            sweeps: VecDeque::new(),
-            committed,
+            durable_snapshot,
+            deferred_purge: None,
+            deferred_jobs: VecDeque::new(),
+            ready_jobs: VecDeque::new(),
+            pending_deletes: VecDeque::new(),
+            persisted_committed: committed,
             written_keys: 0,
             failure: None,
             dirty: false,
         }
     }
 
-    /// Whether there is something to do without a new job.
+    /// Whether there is work to do even if no new job arrives.
     pub(crate) fn has_work(&self) -> bool {
-        self.failure.is_none() && !(self.released.is_empty() && self.sweeps.is_empty())
+        self.failure.is_none() && !(self.ready_jobs.is_empty() && self.pending_deletes.is_empty())
     }
 
-    /// Whether all is removed that is of no use, and some of that is not durable.
-    pub(crate) fn has_swept(&self) -> bool {
-        self.dirty && self.failure.is_none() && self.sweeps.is_empty()
+    /// Whether background deletion has finished and some changes are not synced yet.
+    pub(crate) fn has_unsynced_deletes(&self) -> bool {
+        self.dirty && self.failure.is_none() && self.pending_deletes.is_empty()
     }
 
-    /// The next job that had to wait for a snapshot.
-    pub(crate) fn released(&mut self) -> Option<Job<C>> {
-        self.released.pop_front()
+    /// Returns the next job that was waiting for a snapshot and can now run.
+    pub(crate) fn pop_ready_job(&mut self) -> Option<Job<C>> {
+        self.ready_jobs.pop_front()
     }
 
-    /// Takes one job into the round.
-    pub(crate) fn take(&mut self, round: &mut Round<C>, job: Job<C>) {
+    /// Adds `job` to the group, defers it, or rejects it if the store has failed.
+    pub(crate) fn add_job(&mut self, group: &mut WriteGroup<C>, job: Job<C>) {
         if let Some(error) = &self.failure {
-            refuse(job, error);
+            reject_job(job, error);
             return;
         }
         match job {
-            Job::Append { .. } | Job::Truncate { .. } if self.must_hold() => {
-                self.held.push_back(job);
+            Job::Append { .. } | Job::Truncate { .. } if self.must_defer() => {
+                self.deferred_jobs.push_back(job);
             }
             Job::Append {
                 writes,
-                first,
-                last,
+                first_index,
+                last_index,
                 callback,
             } => {
-                debug_assert!(first >= self.log_end, "{first} < {}", self.log_end);
-                round.add(writes);
-                round.last_appended = Some(last);
-                round.answers.push(Answer::Log(callback));
-                self.log_end = last + 1;
+                debug_assert!(
+                    first_index >= self.log_end,
+                    "{first_index} < {}",
+                    self.log_end
+                );
+                group.add(writes);
+                group.last_appended = Some(last_index);
+                group.completions.push(Completion::Log(callback));
+                self.log_end = last_index + 1;
             }
-            Job::Durable { writes, done } => {
-                round.add(writes);
-                round.answers.push(Answer::Done(done));
+            Job::WriteSynced { writes, done } => {
+                group.add(writes);
+                group.completions.push(Completion::Done(done));
             }
             Job::CommitSnapshot {
                 writes,
-                covers,
+                last_log_id: snapshot_log_id,
                 done,
             } => {
-                round.add(writes);
-                round.covers = round.covers.max(covers);
-                round.answers.push(Answer::Done(done));
+                group.add(writes);
+                group.snapshot_log_id = group.snapshot_log_id.max(snapshot_log_id);
+                group.completions.push(Completion::Done(done));
             }
             Job::Truncate { since, done } => {
-                self.truncate(round, since);
-                round.answers.push(Answer::Done(done));
+                self.truncate(group, since);
+                group.completions.push(Completion::Done(done));
             }
-            Job::Purge { upto } => self.purge(round, upto),
-            Job::Sweep(sweep) => self.sweeps.push_back(sweep),
-            Job::Abandon { error } => self.fail(error),
+            Job::Purge { up_to } => self.purge(group, up_to),
+            Job::DeleteRange(range) => self.pending_deletes.push_back(range),
+            Job::Abort { error } => self.fail(error),
         }
     }
 
-    /// Writes what the round gathered; visible from here on, not durable.
-    pub(crate) fn write(&mut self, round: &mut Round<C>) {
-        let writes = std::mem::take(&mut round.writes);
+    /// Writes the group's pending changes to the engine. They become visible, but not yet durable.
+    pub(crate) fn write(&mut self, group: &mut WriteGroup<C>) {
+        let writes = std::mem::take(&mut group.writes);
         if !writes.is_empty() && self.failure.is_none() {
             self.dirty = true;
             self.written_keys += writes.len();
-            let written = batches::write(self.engine.as_ref(), writes);
-            self.note(written);
+            let result = batches::write(self.engine.as_ref(), writes);
+            self.fail_on_error(result);
         }
-        if let Some(last) = round.last_appended.take()
+        if let Some(last_index) = group.last_appended.take()
             && self.failure.is_none()
         {
-            self.shared.lock().cache.written(last);
+            self.shared.lock().cache.mark_written(last_index);
         }
     }
 
     pub(crate) fn sync(&mut self) {
-        self.note_committed();
+        self.persist_committed();
         if self.failure.is_none() {
-            let synced = self.engine.sync();
-            self.note(synced);
+            let result = self.engine.sync();
+            self.fail_on_error(result);
             self.dirty = false;
         }
     }
 
-    /// Answers everybody in the round.
-    pub(crate) fn finish(&mut self, round: &mut Round<C>) {
+    /// Reports the result to every job in the group, and resumes jobs that waited for its snapshot.
+    pub(crate) fn complete_group(&mut self, group: &mut WriteGroup<C>) {
         let result = self.failure.clone().map_or(Ok(()), Err);
-        for answer in round.answers.drain(..) {
-            answer.give(&result);
+        for completion in group.completions.drain(..) {
+            completion.complete(&result);
         }
-        if result.is_ok() && round.covers.is_some() {
-            self.covered = self.covered.max(round.covers.take());
-            self.release();
-        }
-    }
-
-    /// Removes a few of the keys that nobody needs any more, and more if many came.
-    pub(crate) fn sweep(&mut self) {
-        let slices = 1 + std::mem::take(&mut self.written_keys) / SLICE_KEYS;
-        for _ in 0..slices.min(SWEEP_SLICES) {
-            self.sweep_slice();
+        if result.is_ok() && group.snapshot_log_id.is_some() {
+            self.durable_snapshot = self.durable_snapshot.max(group.snapshot_log_id.take());
+            self.resume_deferred();
         }
     }
 
-    fn sweep_slice(&mut self) {
+    /// Deletes some obsolete keys, in proportion to the number of keys written since the last call.
+    pub(crate) fn run_pending_deletes(&mut self) {
+        let steps = 1 + std::mem::take(&mut self.written_keys) / KEYS_PER_DELETE_STEP;
+        for _ in 0..steps.min(MAX_DELETE_STEPS) {
+            self.delete_step();
+        }
+    }
+
+    fn delete_step(&mut self) {
         if self.failure.is_some() {
             return;
         }
-        let Some(mut sweep) = self.sweeps.pop_front() else {
+        let Some(mut range) = self.pending_deletes.pop_front() else {
             return;
         };
         let keys = self
             .engine
-            .keys(sweep.tree, &sweep.from, &sweep.to, SLICE_KEYS);
-        let removed = keys.and_then(|keys| {
-            let last = keys.last().filter(|_| keys.len() == SLICE_KEYS).cloned();
-            self.remove(sweep.tree, keys)?;
-            Ok(last)
+            .keys(range.tree, &range.from, &range.to, KEYS_PER_DELETE_STEP);
+        let result = keys.and_then(|keys| {
+            let last_key = keys
+                .last()
+                .filter(|_| keys.len() == KEYS_PER_DELETE_STEP)
+                .cloned();
+            self.remove(range.tree, keys)?;
+            Ok(last_key)
         });
-        match removed {
-            Ok(Some(last)) => {
-                sweep.from = successor(&last);
-                self.sweeps.push_front(sweep);
+        match result {
+            Ok(Some(last_key)) => {
+                range.from = next_key(&last_key);
+                self.pending_deletes.push_front(range);
             }
             Ok(None) => {}
             Err(error) => self.fail(error),
         }
     }
 
-    /// Writes down how far the log is committed: after the entries that this
-    /// speaks of, and in a batch of its own, because across two trees sled makes
-    /// a costly transaction.
-    fn note_committed(&mut self) {
+    /// Writes the committed log ID if it has advanced and its entry has been written. Uses a
+    /// separate batch, because a batch that spans two trees needs a slow sled transaction.
+    fn persist_committed(&mut self) {
         let committed = self.shared.lock().committed;
         let Some(committed) = committed.filter(|committed| {
-            Some(*committed) > self.committed && committed.index < self.log_end
+            Some(*committed) > self.persisted_committed && committed.index < self.log_end
         }) else {
             return;
         };
-        self.committed = Some(committed);
+        self.persisted_committed = Some(committed);
         if self.failure.is_none() {
-            let written = self.engine.write(vec![Write::Put {
+            let result = self.engine.write(vec![Write::Put {
                 tree: Tree::Meta,
                 key: keys::COMMITTED.to_vec(),
                 value: record::encode_log_id(record::COMMITTED, committed),
             }]);
-            self.note(written);
+            self.fail_on_error(result);
         }
     }
 
-    /// Before the end: what nobody waited for becomes durable as well.
+    /// Syncs any remaining changes and rejects the jobs that are still deferred. Called at
+    /// shutdown.
     pub(crate) fn close(&mut self) {
-        if self.dirty || self.committed < self.shared.lock().committed {
+        if self.dirty || self.persisted_committed < self.shared.lock().committed {
             self.sync();
         }
-        for job in self.held.drain(..).chain(self.released.drain(..)) {
-            refuse(job, &StoreError::Stopped);
+        for job in self
+            .deferred_jobs
+            .drain(..)
+            .chain(self.ready_jobs.drain(..))
+        {
+            reject_job(job, &StoreError::Stopped);
         }
     }
 
-    /// Whether a log job now would leave a gap: the log was purged beyond its
-    /// end for a snapshot that is not durable yet.
-    fn must_hold(&self) -> bool {
-        let beyond_the_end = |purge: LogId<u64>| purge.index >= self.log_end;
-        !self.held.is_empty() || self.held_purge.is_some_and(beyond_the_end)
+    /// Whether running a log job now would leave a gap. That is the case while a purge past the end
+    /// of the log waits for its snapshot to become durable.
+    fn must_defer(&self) -> bool {
+        let is_past_log_end = |purge: LogId<u64>| purge.index >= self.log_end;
+        !self.deferred_jobs.is_empty() || self.deferred_purge.is_some_and(is_past_log_end)
     }
 
-    fn purge(&mut self, round: &mut Round<C>, upto: LogId<u64>) {
-        if self.covered < Some(upto) {
-            self.held_purge = self.held_purge.max(Some(upto));
+    fn purge(&mut self, group: &mut WriteGroup<C>, up_to: LogId<u64>) {
+        if self.durable_snapshot < Some(up_to) {
+            self.deferred_purge = self.deferred_purge.max(Some(up_to));
             return;
         }
-        // The mark first: what lies below it no longer counts, so a crash in
-        // the middle of the removal leaves only leftovers, never a gap.
-        round.add(vec![Write::Put {
+        // Write the purged log ID first. Recovery ignores entries up to it, so a crash during their
+        // deletion leaves only garbage, never a gap.
+        group.add(vec![Write::Put {
             tree: Tree::Meta,
             key: keys::PURGED.to_vec(),
-            value: record::encode_log_id(record::PURGED, upto),
+            value: record::encode_log_id(record::PURGED, up_to),
         }]);
-        self.write(round);
-        self.log_end = self.log_end.max(upto.index + 1);
-        self.sweeps.push_back(RangeDelete {
+        self.write(group);
+        self.log_end = self.log_end.max(up_to.index + 1);
+        self.pending_deletes.push_back(RangeDelete {
             tree: Tree::Log,
             from: Vec::new(),
-            to: keys::log(upto.index + 1),
+            to: keys::log(up_to.index + 1),
         });
     }
 
-    /// A snapshot became durable: purges that it covers go on, and then what
-    /// waited behind them.
-    fn release(&mut self) {
-        if self.held_purge.is_some() && self.held_purge <= self.covered {
-            let purge = self.held_purge.take().map(|upto| Job::Purge { upto });
-            self.released.extend(purge);
-            self.released.append(&mut self.held);
+    /// Once a durable snapshot covers the deferred purge, schedules the purge and then the jobs
+    /// queued behind it.
+    fn resume_deferred(&mut self) {
+        if self.deferred_purge.is_some() && self.deferred_purge <= self.durable_snapshot {
+            let purge = self.deferred_purge.take().map(|up_to| Job::Purge { up_to });
+            self.ready_jobs.extend(purge);
+            self.ready_jobs.append(&mut self.deferred_jobs);
         }
     }
 
-    fn truncate(&mut self, round: &mut Round<C>, since: u64) {
-        // The round's own entries may be among those to remove.
-        self.write(round);
+    fn truncate(&mut self, group: &mut WriteGroup<C>, since: u64) {
+        // Write first, because the group's own entries may be among those to remove.
+        self.write(group);
         if self.failure.is_none() {
-            let removed = self.remove_entries_since(since);
-            self.note(removed);
+            let result = self.remove_entries_since(since);
+            self.fail_on_error(result);
         }
         self.log_end = self.log_end.min(since);
     }
 
-    /// From the end backwards, and of each entry the first part first: after a crash
-    /// the log is shorter, has no gap, and parts without their first do not count.
+    /// Removes entries newest first, starting with part 0 of each. A crash then leaves a shorter
+    /// log without gaps, because recovery ignores an entry whose part 0 is missing.
     fn remove_entries_since(&mut self, since: u64) -> Result<(), StoreError> {
         let mut keys = Vec::new();
         let mut from = keys::log(since);
         loop {
-            let more = self
-                .engine
-                .keys(Tree::Log, &from, keys::END, TRUNCATE_KEYS)?;
-            let Some(last) = more.last() else { break };
-            from = successor(last);
-            keys.extend(more);
+            let page =
+                self.engine
+                    .keys(Tree::Log, &from, keys::UPPER_BOUND, TRUNCATE_SCAN_LIMIT)?;
+            let Some(last_key) = page.last() else { break };
+            from = next_key(last_key);
+            keys.extend(page);
         }
-        let is_further_part = |key: &[u8]| keys::parse_log(key).is_some_and(|(_, part)| part > 0);
-        let entries = keys.chunk_by(|_, key| is_further_part(key));
+        let is_continuation_part =
+            |key: &[u8]| keys::parse_log(key).is_some_and(|(_, part)| part > 0);
+        let entries = keys.chunk_by(|_, key| is_continuation_part(key));
         let keys = entries.rev().flatten().cloned();
         self.remove(Tree::Log, keys)
     }
@@ -359,36 +380,40 @@ impl<C: StoreTypes> Writer<C> {
         tree: Tree,
         keys: impl IntoIterator<Item = Vec<u8>>,
     ) -> Result<(), StoreError> {
-        let removes = keys.into_iter().map(|key| Write::Remove { tree, key });
-        let mut removes = removes.peekable();
-        self.dirty |= removes.peek().is_some();
-        batches::write(self.engine.as_ref(), removes)
+        let removals = keys.into_iter().map(|key| Write::Remove { tree, key });
+        let mut removals = removals.peekable();
+        self.dirty |= removals.peek().is_some();
+        batches::write(self.engine.as_ref(), removals)
     }
 
-    fn note(&mut self, result: Result<(), StoreError>) {
+    fn fail_on_error(&mut self, result: Result<(), StoreError>) {
         if let Err(error) = result {
             self.fail(error);
         }
     }
 
-    /// After the first error nothing is written any more: nobody can say what
-    /// the disk holds.
+    /// Records the error and rejects all deferred jobs. Nothing is written afterwards, because the
+    /// state of the disk is unknown.
     fn fail(&mut self, error: StoreError) {
         self.shared.health().fail(&error);
         let error = self.failure.get_or_insert(error).clone();
-        for job in self.held.drain(..).chain(self.released.drain(..)) {
-            refuse(job, &error);
+        for job in self
+            .deferred_jobs
+            .drain(..)
+            .chain(self.ready_jobs.drain(..))
+        {
+            reject_job(job, &error);
         }
     }
 }
 
-fn refuse<C: StoreTypes>(job: Job<C>, error: &StoreError) {
+fn reject_job<C: StoreTypes>(job: Job<C>, error: &StoreError) {
     let result = Err(error.clone());
     match job {
-        Job::Append { callback, .. } => Answer::Log(callback).give(&result),
-        Job::Durable { done, .. }
+        Job::Append { callback, .. } => Completion::Log(callback).complete(&result),
+        Job::WriteSynced { done, .. }
         | Job::CommitSnapshot { done, .. }
-        | Job::Truncate { done, .. } => Answer::<C>::Done(done).give(&result),
-        Job::Purge { .. } | Job::Sweep(_) | Job::Abandon { .. } => {}
+        | Job::Truncate { done, .. } => Completion::<C>::Done(done).complete(&result),
+        Job::Purge { .. } | Job::DeleteRange(_) | Job::Abort { .. } => {}
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps this node's certificate such that the cores take it.
+//! Keeps a replicant's node certificate valid by polling its upstream core for renewals. If no core
+//! responds, goes through admission again to obtain current core addresses and credentials.
 
 use std::time::Duration;
 
@@ -8,134 +9,151 @@ use quorate_model::protocol::control::{
 use quorate_transport::admission::StoredCredentials;
 use quorate_transport::{Service, Transport};
 
-use crate::entering;
-use crate::inner::{Inner, locked};
+use crate::inner::{Inner, lock};
+use crate::join;
 
-/// While one authority replaces another, the cores wait for who has not heard of it.
-const LOOK: Duration = Duration::from_secs(5);
-const PATIENCE: Duration = Duration::from_secs(2);
-/// When no core has answered for so many looks, the cores may have moved, or may trust
-/// nothing that this node has: it asks to be let in again, as at first.
-const MOST_SILENT: u32 = 3;
+/// Short, because a CA rotation waits until every node has picked up the new CA.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this many consecutive failures, the cores may have moved or may no longer trust this
+/// node's certificate, so the node requests admission again.
+const MAX_FAILED_CHECKS: u32 = 3;
 
-/// Returns if the node cannot go on; why was told.
-pub(crate) async fn keep(inner: &Inner, transport: &Transport) {
-    let mut silent = 0;
+/// Returns only after a fatal error, which has been reported through `Inner::fail`.
+pub(crate) async fn run(inner: &Inner, transport: &Transport) {
+    let mut failed_checks = 0;
     loop {
-        tokio::time::sleep(LOOK).await;
-        let answer = ask(inner, transport).await;
-        if answer.is_some() {
-            if silent >= MOST_SILENT {
-                tracing::info!("cores answer again");
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let response = request_renewal(inner, transport).await;
+        if response.is_some() {
+            if failed_checks >= MAX_FAILED_CHECKS {
+                tracing::info!("contact with the cores restored");
             }
-            silent = 0;
+            failed_checks = 0;
         } else {
-            silent += 1;
+            failed_checks += 1;
         }
-        if silent == MOST_SILENT {
-            let seconds = (LOOK * MOST_SILENT).as_secs();
+        if failed_checks == MAX_FAILED_CHECKS {
+            let elapsed_s = (CHECK_INTERVAL * MAX_FAILED_CHECKS).as_secs();
             tracing::warn!(
-                "no core has answered for {seconds} s; this replicant looks for them again, and \
-                 acknowledges nothing until it has found one"
+                elapsed_s,
+                "no core reachable; rediscovering cores, and fenced until one responds"
             );
         }
-        let goes_on = match answer.flatten() {
-            Some(certified) => take(inner, transport, certified),
-            None if silent >= MOST_SILENT => enter_again(inner, transport, silent).await,
+        let should_continue = match response.flatten() {
+            Some(issued) => install_issued(inner, transport, issued),
+            None if failed_checks >= MAX_FAILED_CHECKS => {
+                readmit(inner, transport, failed_checks).await
+            }
             None => true,
         };
-        if !goes_on {
+        if !should_continue {
             return;
         }
     }
 }
 
-/// What the core that is followed has for this node; none if it does not answer.
-async fn ask(inner: &Inner, transport: &Transport) -> Option<Option<IssuedCredentials>> {
-    let (core, _) = inner.followed.borrow().clone()?;
+/// Asks the upstream core for new credentials. Returns `None` if the request fails, and
+/// `Some(None)` if no renewal is needed.
+async fn request_renewal(
+    inner: &Inner,
+    transport: &Transport,
+) -> Option<Option<IssuedCredentials>> {
+    let (core, _) = inner.upstream.borrow().clone()?;
     let credentials = inner.identity().membership?.credentials;
     let trusted = credentials.authorities.iter().map(|(serial, _)| *serial);
-    let held = Box::new(HeldCredentials {
-        signer: credentials.signer(),
+    let current = Box::new(HeldCredentials {
+        signer: credentials.issuer_serial(),
         trusted: trusted.collect(),
-        issued: credentials.issued,
+        issued: credentials.issued_at,
     });
-    let request = ControlRequest::Certify { held }.encode().into();
-    let answer = transport.call(core, Service::Control, request, PATIENCE);
-    match ControlResponse::decode(&answer.await.ok()?) {
-        // The operator renews certificates of their own.
-        Ok(ControlResponse::Certified(_)) if inner.settings.pki.is_some() => Some(None),
-        Ok(ControlResponse::Certified(certified)) => Some(certified),
+    let request = ControlRequest::RenewCertificate { held: current }
+        .encode()
+        .into();
+    let response = transport.call(core, Service::Control, request, REQUEST_TIMEOUT);
+    match ControlResponse::decode(&response.await.ok()?) {
+        // With an external PKI, the operator renews certificates.
+        Ok(ControlResponse::Credentials(_)) if inner.settings.pki.is_some() => Some(None),
+        Ok(ControlResponse::Credentials(issued)) => Some(issued),
         _ => None,
     }
 }
 
-fn take(inner: &Inner, transport: &Transport, certified: IssuedCredentials) -> bool {
+/// Installs a renewed certificate for the existing key. Returns `false` on a fatal error.
+fn install_issued(inner: &Inner, transport: &Transport, issued: IssuedCredentials) -> bool {
     let Some(membership) = inner.identity().membership else {
         return true;
     };
     let credentials = StoredCredentials {
         key: membership.credentials.key,
-        certificate: certified.certificate,
-        authorities: certified.authorities,
-        issued: certified.issued,
+        certificate: issued.certificate,
+        authorities: issued.authorities,
+        issued_at: issued.issued,
     };
-    use_credentials(inner, transport, credentials)
+    install_credentials(inner, transport, credentials)
 }
 
-/// Says whether they could be kept; those that are of no use are not.
-fn use_credentials(inner: &Inner, transport: &Transport, credentials: StoredCredentials) -> bool {
-    let authority = credentials.signer();
+/// Saves the credentials and starts using them; invalid ones are ignored. Returns `false` if saving
+/// failed, which is fatal.
+fn install_credentials(
+    inner: &Inner,
+    transport: &Transport,
+    credentials: StoredCredentials,
+) -> bool {
+    let ca_serial = credentials.issuer_serial();
     let loaded = match credentials.load() {
         Ok(loaded) => loaded,
         Err(error) => {
-            tracing::error!(%error, "a core has sent a certificate that is none");
+            tracing::error!(%error, "ignoring an invalid certificate received from a core");
             return true;
         }
     };
-    let is_kept = inner.change(|identity| {
+    let is_saved = inner.update_identity(|identity| {
         if let Some(membership) = &mut identity.membership {
             membership.credentials = credentials;
         }
     });
-    if is_kept {
-        match transport.renew(&loaded) {
-            Ok(()) => tracing::info!(authority, "took a new certificate"),
-            Err(error) => tracing::error!(%error, "this node's certificate was not renewed"),
+    if is_saved {
+        match transport.set_credentials(&loaded) {
+            Ok(()) => tracing::info!(ca_serial, "installed a new node certificate"),
+            Err(error) => tracing::error!(%error, "failed to activate the new node certificate"),
         }
     }
-    is_kept
+    is_saved
 }
 
-async fn enter_again(inner: &Inner, transport: &Transport, turn: u32) -> bool {
-    let membership = match entering::attempt(inner, turn as usize).await {
+/// Makes one admission attempt and adopts the cores and credentials it yields. Returns `false` on a
+/// fatal error.
+async fn readmit(inner: &Inner, transport: &Transport, attempt: u32) -> bool {
+    let membership = match join::try_join(inner, attempt as usize).await {
         Ok(membership) => membership,
         Err(error) => {
-            *locked(&inner.obstacle) = Some(error);
+            *lock(&inner.last_join_error) = Some(error);
             return true;
         }
     };
-    *locked(&inner.obstacle) = None;
+    *lock(&inner.last_join_error) = None;
     for core in membership.cores.clone() {
         let directory = &inner.directory;
         directory.set_member(core.node, core.name, core.addresses, core.incarnation);
     }
-    let known = inner.cores();
+    let known_cores = inner.cores();
     let mut cores = membership.cores.iter();
-    if cores.any(|core| !known.contains(&core.node)) {
-        // Others have replaced those that it knew, and it has heard of none.
-        let is_kept = inner.change(|identity| {
-            if let Some(kept) = &mut identity.membership {
-                kept.cores = membership.cores;
+    if cores.any(|core| !known_cores.contains(&core.node)) {
+        // The view lacks some of the current cores. Invalidating it makes the node use the stored
+        // list.
+        let is_saved = inner.update_identity(|identity| {
+            if let Some(stored) = &mut identity.membership {
+                stored.cores = membership.cores;
             }
         });
-        if !is_kept {
+        if !is_saved {
             return false;
         }
-        inner.give_up_view(false);
+        inner.invalidate_view(false);
     }
     match inner.settings.pki {
         Some(_) => true,
-        None => use_credentials(inner, transport, membership.credentials),
+        None => install_credentials(inner, transport, membership.credentials),
     }
 }

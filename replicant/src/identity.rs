@@ -1,4 +1,4 @@
-//! Who a replicant is, as it stands on its disk.
+//! A replicant's persistent identity: its name, node ID, key and cluster membership.
 
 use std::fmt;
 
@@ -10,38 +10,39 @@ use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_transport::admission::{PeerHint, StoredCredentials};
 use rkyv::{Archive, Deserialize, Serialize};
 
-const IDENTITY: Format = Format::new(*b"QRID", 1);
+const IDENTITY_FORMAT: Format = Format::new(*b"QRID", 1);
 
-/// Written as a whole, so that each change of it happens or does not.
+/// Saved as a single unit, so that every change is atomic.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicantIdentity {
     pub name: NodeName,
-    /// Of the present life, or the last one.
+    /// The current incarnation, or the last one if the node is not running.
     pub incarnation: Incarnation,
-    /// Stands here before the cluster is asked to let it in: whoever asks again under the
-    /// same id and key gets the same answer.
+    /// Saved before requesting admission, so that a retry uses the same ID and key and is
+    /// idempotent.
     pub node: NodeId,
     pub key: SecretKey,
-    /// None until the cluster has let it in.
+    /// `None` until the node has been admitted.
     pub membership: Option<Membership>,
 }
 
+/// What a replicant receives when it is admitted to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Membership {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
     pub credentials: StoredCredentials,
-    /// The cores, where they were when this node last looked.
+    /// The cores and their last known addresses.
     pub cores: Vec<PeerHint>,
 }
 
 impl ReplicantIdentity {
     pub fn encode(&self) -> Vec<u8> {
-        frame::seal(IDENTITY, self)
+        frame::encode(IDENTITY_FORMAT, self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        frame::open(IDENTITY, bytes)
+        frame::decode(IDENTITY_FORMAT, bytes)
     }
 }
 

@@ -1,4 +1,5 @@
-//! What the parts of a replicant share.
+//! The state shared by a replicant's tasks and its public handle: identity, cluster view, lease and
+//! readiness.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,73 +8,79 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 
 use quorate_model::ids::{NodeId, Origin, Revision};
 use quorate_model::protocol::control::{NodeReport, Role};
-use quorate_model::protocol::feed::{FeedUpdate, VIEW_EVENTS};
+use quorate_model::protocol::feed::{FeedUpdate, VIEW_LOG_TARGET};
 use quorate_model::state::view::ClusterView;
 use quorate_transport::admission::PeerHint;
 use quorate_transport::{PeerDirectory, RefusalLog, Transport};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::entering::JoinError;
-use crate::following::{Divergence, ViewReplica};
 use crate::identity::ReplicantIdentity;
+use crate::join::JoinError;
 use crate::lease::Lease;
 use crate::log::LogWriters;
 use crate::node::ReplicantSettings;
+use crate::platform::Platform;
 use crate::proposer::Proposer;
-use crate::standing::{Readiness, ReadinessInputs};
-use crate::surroundings::Platform;
+use crate::readiness::{Readiness, ReadinessInputs};
+use crate::view_replica::{Divergence, ViewReplica};
 
-/// Why a view is of no use any more.
+/// Why the view must be replaced by a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outdated {
+enum InvalidView {
+    /// The view cannot be continued. The snapshot must be at least as recent.
     Unusable,
-    /// The cluster was set back to an older state.
+    /// The cluster was restored to an older state, so an older snapshot is acceptable.
     OtherHistory,
 }
 
 pub(crate) struct Inner {
     pub(crate) settings: ReplicantSettings,
-    pub(crate) surroundings: Arc<dyn Platform>,
+    pub(crate) platform: Arc<dyn Platform>,
     identity: Mutex<ReplicantIdentity>,
     pub(crate) directory: Arc<PeerDirectory>,
     pub(crate) refusals: Arc<RefusalLog>,
-    /// None until there is a snapshot.
-    following: RwLock<Option<ViewReplica>>,
-    /// Why it does not grow any longer; it stays until there is another one.
-    outdated: Mutex<Option<Outdated>>,
+    /// `None` until the first snapshot is installed.
+    replica: RwLock<Option<ViewReplica>>,
+    /// Set while a snapshot is needed. The old view stays readable until it is replaced.
+    invalid_view: Mutex<Option<InvalidView>>,
+    /// The revision of the view.
     pub(crate) applied: watch::Sender<Revision>,
-    /// Up to where this node has acted on what it was told.
-    heeded: AtomicU64,
-    /// How far the core is that is followed.
-    end: AtomicU64,
+    /// The highest revision whose changes and notices this node has acted on.
+    processed: AtomicU64,
+    /// The latest revision that the upstream core has reported.
+    upstream_revision: AtomicU64,
+    /// The visibility watermark: the highest revision that every node with a lease has processed.
     pub(crate) watermark: watch::Sender<Revision>,
     pub(crate) lease: Mutex<Lease>,
-    /// Of the present membership.
+    /// `None` while the node is not a member.
     pub(crate) transport: Mutex<Option<Transport>>,
-    /// The core that is followed, whom proposals go to, and the way there.
-    pub(crate) followed: watch::Sender<Option<(NodeId, Transport)>>,
+    /// The core that this node replicates from and sends proposals to, and the transport to reach
+    /// it.
+    pub(crate) upstream: watch::Sender<Option<(NodeId, Transport)>>,
     pub(crate) proposer: tokio::sync::Mutex<Proposer>,
     pub(crate) log_writers: LogWriters,
-    pub(crate) standing: watch::Sender<Readiness>,
-    /// The cluster knows that this life has begun.
-    pub(crate) is_announced: watch::Sender<bool>,
-    /// It knows also what the clients of this node want.
-    pub(crate) is_settled: watch::Sender<bool>,
-    pub(crate) obstacle: Mutex<Option<JoinError>>,
+    pub(crate) readiness: watch::Sender<Readiness>,
+    /// Whether the cluster has marked the current incarnation up.
+    pub(crate) is_registered: watch::Sender<bool>,
+    /// Whether the broker has also registered its clients and routes.
+    pub(crate) is_synced: watch::Sender<bool>,
+    pub(crate) last_join_error: Mutex<Option<JoinError>>,
+    /// The first fatal error.
     pub(crate) failure: watch::Sender<Option<String>>,
     pub(crate) is_stopping: watch::Sender<bool>,
-    /// It has told the cluster that it goes, and does not come back in another life.
-    pub(crate) is_parting: AtomicBool,
-    pub(crate) is_over: watch::Sender<bool>,
+    /// Set when the node marks itself down for shutdown, so that it does not rejoin with a new
+    /// incarnation.
+    pub(crate) is_deregistering: AtomicBool,
+    pub(crate) is_stopped: watch::Sender<bool>,
     pub(crate) snapshots: AtomicU64,
-    pub(crate) misfits: AtomicU64,
+    pub(crate) divergences: AtomicU64,
 }
 
 impl Inner {
     pub(crate) fn new(
         settings: ReplicantSettings,
-        surroundings: Arc<dyn Platform>,
+        platform: Arc<dyn Platform>,
         identity: ReplicantIdentity,
     ) -> Self {
         let origin = Origin {
@@ -83,55 +90,55 @@ impl Inner {
         let lease = Lease::new(settings.timing.lease);
         Self {
             settings,
-            surroundings,
+            platform,
             identity: Mutex::new(identity),
             directory: Arc::default(),
             refusals: Arc::default(),
-            following: RwLock::default(),
-            outdated: Mutex::default(),
+            replica: RwLock::default(),
+            invalid_view: Mutex::default(),
             applied: watch::Sender::default(),
-            heeded: AtomicU64::new(0),
-            end: AtomicU64::new(0),
+            processed: AtomicU64::new(0),
+            upstream_revision: AtomicU64::new(0),
             watermark: watch::Sender::default(),
             lease: Mutex::new(lease),
             transport: Mutex::default(),
-            followed: watch::Sender::default(),
+            upstream: watch::Sender::default(),
             proposer: tokio::sync::Mutex::new(Proposer::new(origin)),
             log_writers: LogWriters::default(),
-            standing: watch::Sender::new(Readiness::Outside),
-            is_announced: watch::Sender::new(false),
-            is_settled: watch::Sender::new(false),
-            obstacle: Mutex::default(),
+            readiness: watch::Sender::new(Readiness::NotJoined),
+            is_registered: watch::Sender::new(false),
+            is_synced: watch::Sender::new(false),
+            last_join_error: Mutex::default(),
             failure: watch::Sender::new(None),
             is_stopping: watch::Sender::new(false),
-            is_parting: AtomicBool::new(false),
-            is_over: watch::Sender::new(false),
+            is_deregistering: AtomicBool::new(false),
+            is_stopped: watch::Sender::new(false),
             snapshots: AtomicU64::new(0),
-            misfits: AtomicU64::new(0),
+            divergences: AtomicU64::new(0),
         }
     }
 
     pub(crate) fn identity(&self) -> ReplicantIdentity {
-        locked(&self.identity).clone()
+        lock(&self.identity).clone()
     }
 
     pub(crate) fn origin(&self) -> Origin {
-        let identity = locked(&self.identity);
+        let identity = lock(&self.identity);
         Origin {
             node: identity.node,
             incarnation: identity.incarnation,
         }
     }
 
-    /// Changes the identity on the disk and then here. Says whether it could; the node ends
-    /// if not.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut ReplicantIdentity)) -> bool {
-        let mut identity = locked(&self.identity);
-        let mut changed = identity.clone();
-        change(&mut changed);
-        match self.surroundings.save_identity(&changed) {
+    /// Saves a modified identity to disk, then updates the copy in memory. If saving fails, reports
+    /// a fatal error and returns `false`.
+    pub(crate) fn update_identity(&self, update: impl FnOnce(&mut ReplicantIdentity)) -> bool {
+        let mut identity = lock(&self.identity);
+        let mut updated = identity.clone();
+        update(&mut updated);
+        match self.platform.save_identity(&updated) {
             Ok(()) => {
-                *identity = changed;
+                *identity = updated;
                 true
             }
             Err(error) => {
@@ -141,120 +148,123 @@ impl Inner {
         }
     }
 
-    pub(crate) fn fail(&self, why: String) {
+    /// Reports a fatal error. Only the first one is kept.
+    pub(crate) fn fail(&self, reason: String) {
         self.failure.send_if_modified(|failure| {
             let is_first = failure.is_none();
-            failure.get_or_insert(why);
+            failure.get_or_insert(reason);
             is_first
         });
     }
 
-    pub(crate) fn following(&self) -> RwLockReadGuard<'_, Option<ViewReplica>> {
-        // A view that is half changed has another digest, and is given up for it.
-        self.following
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn replica(&self) -> RwLockReadGuard<'_, Option<ViewReplica>> {
+        // Poisoning can be ignored: a half-updated view fails the next digest check and is
+        // replaced.
+        self.replica.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn following_mut(&self) -> RwLockWriteGuard<'_, Option<ViewReplica>> {
-        self.following
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn replica_mut(&self) -> RwLockWriteGuard<'_, Option<ViewReplica>> {
+        self.replica.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Not with one that is older than what this node has told its clients.
-    pub(crate) fn begin_view(&self, following: ViewReplica) -> bool {
-        let revision = following.revision();
-        let is_of_another_history = *locked(&self.outdated) == Some(Outdated::OtherHistory);
+    /// Replaces the view with one restored from a snapshot. Returns `false` if that is older than
+    /// the current view, whose effects clients may have seen, unless the cluster's history has
+    /// changed.
+    pub(crate) fn install_view(&self, replica: ViewReplica) -> bool {
+        let revision = replica.revision();
+        let is_other_history = *lock(&self.invalid_view) == Some(InvalidView::OtherHistory);
         {
-            let mut present = self.following_mut();
-            let known = present.as_ref().map(ViewReplica::revision);
-            if !is_of_another_history && known.is_some_and(|known| revision < known) {
+            let mut current = self.replica_mut();
+            let current_revision = current.as_ref().map(ViewReplica::revision);
+            if !is_other_history
+                && current_revision.is_some_and(|current_revision| revision < current_revision)
+            {
                 return false;
             }
-            self.note_members(following.view());
-            let banned = following.view().banned();
-            self.settings.heed.banned(banned.cloned().collect());
-            *present = Some(following);
+            self.update_members(replica.view());
+            let banned = replica.view().banned();
+            self.settings.observer.banned(banned.cloned().collect());
+            *current = Some(replica);
         }
-        *locked(&self.outdated) = None;
+        *lock(&self.invalid_view) = None;
         self.applied.send_replace(revision);
         true
     }
 
-    /// Another one has to be got.
-    pub(crate) fn give_up_view(&self, is_of_another_history: bool) {
-        *locked(&self.outdated) = Some(match is_of_another_history {
-            true => Outdated::OtherHistory,
-            false => Outdated::Unusable,
+    /// Marks the view as needing replacement by a snapshot.
+    pub(crate) fn invalidate_view(&self, is_other_history: bool) {
+        *lock(&self.invalid_view) = Some(match is_other_history {
+            true => InvalidView::OtherHistory,
+            false => InvalidView::Unusable,
         });
-        self.judge();
+        self.update_readiness();
     }
 
-    pub(crate) fn lacks_view(&self) -> bool {
-        locked(&self.outdated).is_some() || self.following().is_none()
+    pub(crate) fn needs_snapshot(&self) -> bool {
+        lock(&self.invalid_view).is_some() || self.replica().is_none()
     }
 
-    pub(crate) fn forget_view(&self) {
-        *self.following_mut() = None;
-        *locked(&self.outdated) = None;
+    pub(crate) fn clear_view(&self) {
+        *self.replica_mut() = None;
+        *lock(&self.invalid_view) = None;
     }
 
-    pub(crate) fn grow(&self, steps: &FeedUpdate) -> Result<(), Divergence> {
+    pub(crate) fn apply_update(&self, update: &FeedUpdate) -> Result<(), Divergence> {
         {
-            let mut following = self.following_mut();
-            let Some(following) = &mut *following else {
+            let mut replica = self.replica_mut();
+            let Some(replica) = &mut *replica else {
                 return Ok(());
             };
-            let grown = following.grow(steps)?;
+            let effects = replica.apply(update)?;
             tracing::trace!(
-                target: VIEW_EVENTS,
-                revision = %steps.revision,
-                digest = %following.view().digest(),
+                target: VIEW_LOG_TARGET,
+                revision = %update.revision,
+                digest = %replica.view().digest(),
                 "applied"
             );
-            if grown.has_other_members {
-                self.note_members(following.view());
+            if effects.members_changed {
+                self.update_members(replica.view());
             }
-            for node in grown.removed {
-                self.directory.bury(node);
+            for node in effects.removed {
+                self.directory.mark_removed(node);
             }
-            self.settings.heed.banned(grown.banned);
+            self.settings.observer.banned(effects.banned);
         }
-        self.applied.send_replace(steps.revision);
+        self.applied.send_replace(update.revision);
         Ok(())
     }
 
-    fn note_members(&self, view: &ClusterView) {
-        let own = self.origin().node;
-        for member in view.members().filter(|member| member.id != own) {
+    fn update_members(&self, view: &ClusterView) {
+        let local_node = self.origin().node;
+        for member in view.members().filter(|member| member.id != local_node) {
             let (name, addresses) = (member.name.clone(), member.addresses.clone());
             self.directory
                 .set_member(member.id, name, addresses, member.incarnation);
         }
-        self.settings.heed.members_changed(view);
+        self.settings.observer.members_changed(view);
     }
 
-    /// Those that may be followed: as the view says, and without a good one as the disk says.
+    /// The candidates for the upstream: the cores in the view, plus those stored on disk if the
+    /// view is missing or invalid.
     pub(crate) fn cores(&self) -> Vec<NodeId> {
         let mut cores = BTreeSet::new();
-        if self.lacks_view()
-            && let Some(membership) = &locked(&self.identity).membership
+        if self.needs_snapshot()
+            && let Some(membership) = &lock(&self.identity).membership
         {
             cores.extend(membership.cores.iter().map(|core| core.node));
         }
-        if let Some(following) = &*self.following() {
-            let members = following.view().members();
+        if let Some(replica) = &*self.replica() {
+            let members = replica.view().members();
             let staying = members.filter(|member| member.is_staying_core());
             cores.extend(staying.map(|member| member.id));
         }
         cores.into_iter().collect()
     }
 
-    /// The cores, as a later start is to find them.
+    /// The cores in the view, in the form that is stored on disk for the next start.
     pub(crate) fn core_hints(&self) -> Option<Vec<PeerHint>> {
-        let following = self.following();
-        let members = following.as_ref()?.view().members();
+        let replica = self.replica();
+        let members = replica.as_ref()?.view().members();
         let cores = members.filter(|member| member.roles.is_core());
         let hints = cores.map(|member| PeerHint {
             node: member.id,
@@ -269,46 +279,49 @@ impl Inner {
         self.snapshots.load(Relaxed)
     }
 
-    pub(crate) fn heed(&self, revision: Revision) {
-        self.heeded.store(revision.get(), Relaxed);
+    pub(crate) fn set_processed(&self, revision: Revision) {
+        self.processed.store(revision.get(), Relaxed);
     }
 
-    pub(crate) fn heeded(&self) -> Revision {
-        Revision::new(self.heeded.load(Relaxed))
+    pub(crate) fn processed(&self) -> Revision {
+        Revision::new(self.processed.load(Relaxed))
     }
 
-    pub(crate) fn set_end(&self, end: Revision) {
-        self.end.store(end.get(), Relaxed);
+    pub(crate) fn set_upstream_revision(&self, upstream_revision: Revision) {
+        self.upstream_revision
+            .store(upstream_revision.get(), Relaxed);
     }
 
+    /// The number of entries by which the view trails the upstream core.
     pub(crate) fn lag(&self) -> u64 {
-        let end = self.end.load(Relaxed);
-        end.saturating_sub(self.applied.borrow().get())
+        let upstream_revision = self.upstream_revision.load(Relaxed);
+        upstream_revision.saturating_sub(self.applied.borrow().get())
     }
 
-    /// Looks at where this node stands with its cluster.
-    pub(crate) fn judge(&self) {
-        let facts = ReadinessInputs {
-            is_inside: self.followed.borrow().is_some(),
-            is_settled: *self.is_settled.borrow(),
-            leased_until: locked(&self.lease).until(),
-            has_view: !self.lacks_view(),
+    /// Recomputes the readiness and logs any change.
+    pub(crate) fn update_readiness(&self) {
+        let inputs = ReadinessInputs {
+            is_joined: self.upstream.borrow().is_some(),
+            is_synced: *self.is_synced.borrow(),
+            lease_deadline: lock(&self.lease).deadline(),
+            has_view: !self.needs_snapshot(),
             lag: self.lag(),
         };
-        self.standing.send_if_modified(|standing| {
-            let next = standing.next(&facts, Instant::now());
-            let is_other = next != *standing;
+        self.readiness.send_if_modified(|readiness| {
+            let next = readiness.next(&inputs, Instant::now());
+            let changed = next != *readiness;
             match next {
-                Readiness::Fenced if is_other => tracing::warn!(
-                    "no leader has heard of this node for 5.5 s, or it has not caught up since: until then it acknowledges nothing"
+                Readiness::Fenced if changed => tracing::warn!(
+                    "fenced: lease expired or resync pending; acknowledging nothing until \
+                     the lease is renewed and the node has caught up"
                 ),
-                _ if is_other => {
-                    tracing::info!(from = ?standing, to = ?next, "this replicant stands otherwise");
+                _ if changed => {
+                    tracing::info!(from = ?readiness, to = ?next, "readiness changed");
                 }
                 _ => {}
             }
-            *standing = next;
-            is_other
+            *readiness = next;
+            changed
         });
     }
 
@@ -318,24 +331,28 @@ impl Inner {
         NodeReport {
             node: identity.node,
             name: identity.name,
-            role: match *self.standing.borrow() {
-                Readiness::Outside | Readiness::CatchingUp => Role::CatchingUp,
+            role: match *self.readiness.borrow() {
+                Readiness::NotJoined | Readiness::CatchingUp => Role::CatchingUp,
                 Readiness::Ready => Role::Ready,
                 Readiness::Fenced => Role::Fenced,
             },
             term: 0,
             leader: None,
             applied: self.applied.borrow().get(),
-            last_log: self.end.load(Relaxed),
+            last_log: self.upstream_revision.load(Relaxed),
             version: self.settings.version.clone(),
-            authority: credentials.as_ref().map_or(0, |it| it.signer()),
-            trusted: credentials.as_ref().map_or(0, |it| it.newest_trusted()),
+            authority: credentials
+                .as_ref()
+                .map_or(0, |credentials| credentials.issuer_serial()),
+            trusted: credentials
+                .as_ref()
+                .map_or(0, |credentials| credentials.newest_ca_serial()),
             clients: (self.settings.clients)(),
         }
     }
 }
 
-/// Nothing panics while one of these is held.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// Ignores poisoning: no code panics while holding these locks.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

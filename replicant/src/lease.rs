@@ -1,4 +1,5 @@
-//! Until when this node may serve. Pure.
+//! A replicant's view of its lease: the time until which it may serve clients. No I/O; time is an
+//! argument.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,91 +7,99 @@ use std::time::Duration;
 use quorate_model::ids::Revision;
 use tokio::time::Instant;
 
-/// Questions that follow each other faster count as the first of them: under load there are
-/// thousands a second, and the leader hears of one.
-const APART: Duration = Duration::from_millis(10);
+/// Polls within this window share one sequence number and the earliest send time. This bounds the
+/// history under load, when there are thousands of polls a second.
+const COALESCE_WINDOW: Duration = Duration::from_millis(10);
 
-/// A lease is renewed by a question that the leader has heard of, and lasts from the moment
-/// at which that was asked. It counts once this node has heeded all that was decided before it
-/// was granted: others may have got this node's clients while it was silent.
+/// Every feed poll requests a lease. When the leader grants one, it runs from the time that poll
+/// was sent. It takes effect only once this node has processed all entries committed before the
+/// grant, because they may have moved its clients to other nodes.
 #[derive(Debug)]
 pub(crate) struct Lease {
     duration: Duration,
-    /// By their numbers, the oldest first.
-    asked: VecDeque<(u64, Instant)>,
-    next: u64,
-    /// Until when, and what has to be heeded first.
-    granted: Option<(Instant, Revision)>,
-    /// The last question that the leader is known to have heard of.
-    heard: u64,
-    until: Option<Instant>,
+    /// The sequence number and send time of each recent poll, oldest first.
+    polls: VecDeque<(u64, Instant)>,
+    last_seq: u64,
+    /// A grant that is not yet in effect: its deadline and the revision to process first.
+    pending_grant: Option<(Instant, Revision)>,
+    /// The latest poll for which the leader has granted a lease.
+    granted_seq: u64,
+    deadline: Option<Instant>,
 }
 
 impl Lease {
     pub(crate) fn new(duration: Duration) -> Self {
         Self {
             duration,
-            asked: VecDeque::new(),
-            next: 0,
-            granted: None,
-            heard: 0,
-            until: None,
+            polls: VecDeque::new(),
+            last_seq: 0,
+            pending_grant: None,
+            granted_seq: 0,
+            deadline: None,
         }
     }
 
-    /// A question is about to be asked.
-    pub(crate) fn ask(&mut self, now: Instant) -> u64 {
-        let useless = self
-            .asked
-            .partition_point(|(_, at)| *at + self.duration <= now);
-        self.asked.drain(..useless);
-        if let Some((number, at)) = self.asked.back()
-            && now < *at + APART
+    /// Records that a poll is about to be sent, and returns its sequence number.
+    pub(crate) fn record_poll(&mut self, now: Instant) -> u64 {
+        let expired = self
+            .polls
+            .partition_point(|(_, sent_at)| *sent_at + self.duration <= now);
+        self.polls.drain(..expired);
+        if let Some((seq, sent_at)) = self.polls.back()
+            && now < *sent_at + COALESCE_WINDOW
         {
-            return *number;
+            return *seq;
         }
-        self.next += 1;
-        self.asked.push_back((self.next, now));
-        self.next
+        self.last_seq += 1;
+        self.polls.push_back((self.last_seq, now));
+        self.last_seq
     }
 
-    /// The leader had heard of the question `leased` when the core was at `end`, or before, and
-    /// this node has `heeded` so much.
-    pub(crate) fn hear(&mut self, leased: Option<u64>, end: Revision, heeded: Revision) {
-        self.heard = self.heard.max(leased.unwrap_or_default());
-        // One that waits is not replaced by a later one: it could go on so for ever.
-        if self.granted.is_none() {
-            self.granted = leased
-                .and_then(|question| self.take(question))
-                .map(|asked| (asked + self.duration, end));
+    /// Handles a poll response. `granted` is the latest poll that the leader has granted,
+    /// `upstream_revision` covers all entries before that grant, and `processed` is this node's
+    /// progress.
+    pub(crate) fn record_response(
+        &mut self,
+        granted: Option<u64>,
+        upstream_revision: Revision,
+        processed: Revision,
+    ) {
+        self.granted_seq = self.granted_seq.max(granted.unwrap_or_default());
+        // Never replace a pending grant: under constant load, none would ever take effect.
+        if self.pending_grant.is_none() {
+            self.pending_grant = granted
+                .and_then(|poll_seq| self.take_sent_at(poll_seq))
+                .map(|sent_at| (sent_at + self.duration, upstream_revision));
         }
-        if let Some((until, _)) = self.granted.take_if(|(_, needed)| *needed <= heeded) {
-            self.until = Some(until);
+        if let Some((deadline, _)) = self
+            .pending_grant
+            .take_if(|(_, required)| *required <= processed)
+        {
+            self.deadline = Some(deadline);
         }
     }
 
-    /// When that was asked; none if it is old news.
-    fn take(&mut self, question: u64) -> Option<Instant> {
-        let place = self
-            .asked
-            .binary_search_by_key(&question, |(number, _)| *number);
-        let (_, at) = self.asked.drain(..=place.ok()?).next_back()?;
-        Some(at)
+    /// Returns when a poll was sent, and removes it and all earlier ones. `None` if it is no longer
+    /// in the history.
+    fn take_sent_at(&mut self, poll_seq: u64) -> Option<Instant> {
+        let index = self.polls.binary_search_by_key(&poll_seq, |(seq, _)| *seq);
+        let (_, sent_at) = self.polls.drain(..=index.ok()?).next_back()?;
+        Some(sent_at)
     }
 
-    pub(crate) const fn until(&self) -> Option<Instant> {
-        self.until
+    pub(crate) const fn deadline(&self) -> Option<Instant> {
+        self.deadline
     }
 
-    pub(crate) const fn heard(&self) -> u64 {
-        self.heard
+    pub(crate) const fn granted_seq(&self) -> u64 {
+        self.granted_seq
     }
 
-    /// This life is over, or this view, and the lease with it.
-    pub(crate) fn end(&mut self) {
-        self.asked.clear();
-        self.granted = None;
-        self.until = None;
+    /// Drops the lease and all pending requests, when the incarnation ends or the view is replaced.
+    pub(crate) fn revoke(&mut self) {
+        self.polls.clear();
+        self.pending_grant = None;
+        self.deadline = None;
     }
 }
 
@@ -99,62 +108,62 @@ mod tests {
     use super::*;
 
     const LEASE: Duration = Duration::from_millis(5_500);
-    const SOME: Revision = Revision::new(5);
+    const REVISION: Revision = Revision::new(5);
 
     #[test]
-    fn it_lasts_from_the_question_that_the_leader_has_heard() {
+    fn lease_runs_from_when_the_granted_poll_was_sent() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut lease = Lease::new(LEASE);
-        let first = lease.ask(at(0));
-        let second = lease.ask(at(100));
-        assert_eq!(lease.ask(at(105)), second);
-        let third = lease.ask(at(200));
-        lease.hear(None, SOME, SOME);
-        assert_eq!(lease.until(), None);
-        lease.hear(Some(second), SOME, SOME);
-        assert_eq!(lease.until(), Some(at(100) + LEASE));
-        // Old news, and questions that were never asked, change nothing.
-        lease.hear(Some(first), SOME, SOME);
-        lease.hear(Some(third + 5), SOME, SOME);
-        assert_eq!(lease.until(), Some(at(100) + LEASE));
-        lease.end();
-        assert_eq!(lease.until(), None);
-        let fourth = lease.ask(at(300));
+        let first = lease.record_poll(at(0));
+        let second = lease.record_poll(at(100));
+        assert_eq!(lease.record_poll(at(105)), second);
+        let third = lease.record_poll(at(200));
+        lease.record_response(None, REVISION, REVISION);
+        assert_eq!(lease.deadline(), None);
+        lease.record_response(Some(second), REVISION, REVISION);
+        assert_eq!(lease.deadline(), Some(at(100) + LEASE));
+        // Grants for older or unknown polls change nothing.
+        lease.record_response(Some(first), REVISION, REVISION);
+        lease.record_response(Some(third + 5), REVISION, REVISION);
+        assert_eq!(lease.deadline(), Some(at(100) + LEASE));
+        lease.revoke();
+        assert_eq!(lease.deadline(), None);
+        let fourth = lease.record_poll(at(300));
         assert!(fourth > third);
-        lease.hear(Some(fourth), SOME, SOME);
-        assert_eq!(lease.until(), Some(at(300) + LEASE));
+        lease.record_response(Some(fourth), REVISION, REVISION);
+        assert_eq!(lease.deadline(), Some(at(300) + LEASE));
     }
 
     #[test]
-    fn it_counts_when_all_is_heeded_that_came_before() {
+    fn grant_takes_effect_once_earlier_entries_are_processed() {
         let start = Instant::now();
         let mut lease = Lease::new(LEASE);
-        let first = lease.ask(start);
-        lease.hear(Some(first), Revision::new(9), Revision::new(7));
-        assert_eq!(lease.until(), None);
-        // The core goes on faster than this node, and the leader hears of it again.
-        let second = lease.ask(start + APART);
-        lease.hear(Some(second), Revision::new(12), Revision::new(8));
-        assert_eq!(lease.until(), None);
-        lease.hear(Some(second), Revision::new(13), Revision::new(9));
-        assert_eq!(lease.until(), Some(start + LEASE));
-        lease.hear(Some(second), Revision::new(13), Revision::new(13));
-        assert_eq!(lease.until(), Some(start + APART + LEASE));
+        let first = lease.record_poll(start);
+        lease.record_response(Some(first), Revision::new(9), Revision::new(7));
+        assert_eq!(lease.deadline(), None);
+        // A second grant arrives while this node is still behind the first.
+        let second = lease.record_poll(start + COALESCE_WINDOW);
+        lease.record_response(Some(second), Revision::new(12), Revision::new(8));
+        assert_eq!(lease.deadline(), None);
+        lease.record_response(Some(second), Revision::new(13), Revision::new(9));
+        assert_eq!(lease.deadline(), Some(start + LEASE));
+        lease.record_response(Some(second), Revision::new(13), Revision::new(13));
+        assert_eq!(lease.deadline(), Some(start + COALESCE_WINDOW + LEASE));
     }
 
     #[test]
-    fn many_questions_are_remembered_until_they_are_of_no_use() {
+    fn poll_history_is_bounded_and_covers_one_lease() {
         let start = Instant::now();
         let mut lease = Lease::new(LEASE);
-        let first = lease.ask(start);
+        let first = lease.record_poll(start);
         for step in 0..50_000 {
-            lease.ask(start + step * Duration::from_micros(100));
+            lease.record_poll(start + step * Duration::from_micros(100));
         }
-        assert!(lease.asked.len() <= 501);
-        lease.hear(Some(first), SOME, SOME);
-        assert_eq!(lease.until(), Some(start + LEASE));
-        lease.ask(start + 2 * LEASE);
-        assert_eq!(lease.asked.len(), 1);
+        assert!(lease.polls.len() <= 501);
+        lease.record_response(Some(first), REVISION, REVISION);
+        assert_eq!(lease.deadline(), Some(start + LEASE));
+        lease.record_poll(start + 2 * LEASE);
+        assert_eq!(lease.polls.len(), 1);
     }
 }

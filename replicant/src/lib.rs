@@ -1,35 +1,46 @@
-//! The control plane's replicant role: follows the cores, holds a view of what they agreed
-//! on, and has them decide what this node's clients want.
+//! The replicant role: a node that serves MQTT clients without being a Raft member. It replicates
+//! the cluster view from one core, its *upstream*, and sends its proposals through that core.
 //!
 //! ```text
-//! seeds ── entering ── Membership on disk ── Transport
-//!                                               |
-//! follower ── question ── a core ── steps ── Following (the view) ── Heed: the broker
-//!    `── lost, silent, too far behind: another core, or a snapshot
-//! proposer ── commands ── the same core ── the leader ── replies
+//! seeds ──> join ──> Membership on disk ──> Transport
+//!
+//! replication ── poll ──> upstream ── update ──> ViewReplica ──> ViewObserver (the broker)
+//!      `── on failure: switch to another core, or restore from a snapshot
+//!
+//! proposer ── commands ──> upstream ──> leader
 //! ```
+//!
+//! Start with [`Replicant::start`]. The modules:
+//!
+//! - `node`, `inner`: the public handle and the state behind it.
+//! - `lifecycle`, `join`, `registration`, `certificate`: becoming and staying a member.
+//! - `replication`, `core_selector`, `view_replica`: replicating the view.
+//! - `lease`, `readiness`: whether the node may serve clients.
+//! - `proposer`, `log`: requests to the cluster state and the message log.
+//! - `identity`: what is stored on disk.
+//! - `observer`, `platform`: traits that the embedding process implements.
 
-mod belonging;
 mod certificate;
-mod compass;
-mod entering;
-mod follower;
-mod following;
-mod heed;
-mod herald;
+mod core_selector;
 mod identity;
 mod inner;
+mod join;
 mod lease;
+mod lifecycle;
 mod log;
 mod node;
+mod observer;
+mod platform;
 mod proposer;
-mod standing;
-mod surroundings;
+mod readiness;
+mod registration;
+mod replication;
+mod view_replica;
 
-pub use entering::JoinError;
-pub use heed::ViewObserver;
 pub use identity::{Membership, ReplicantIdentity};
+pub use join::JoinError;
 pub use node::{Replicant, ReplicantError, ReplicantSettings};
+pub use observer::ViewObserver;
+pub use platform::{DiskError, Platform};
 pub use proposer::{Committed, ProposeError};
-pub use standing::Readiness;
-pub use surroundings::{DiskError, Platform};
+pub use readiness::Readiness;

@@ -1,4 +1,5 @@
-//! The message log, which a replicant reaches by way of the core that it follows.
+//! A replicant's access to the message log, which stores messages for persistent sessions. All
+//! appends and reads go through its upstream core.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,22 +14,23 @@ use quorate_model::state::command::{Command, Request};
 use quorate_model::state::reply::Replies;
 use quorate_transport::Service;
 
-use crate::inner::{Inner, locked};
+use crate::inner::{Inner, lock};
 use crate::node::Replicant;
 use crate::proposer::{ProposeError, Proposer};
 
-/// A core holds a question back for less when there is no news.
-const READ: Duration = Duration::from_secs(2);
-/// The same for messages of groups. If a core has died, the next leader waits for that answer.
-const TAKE: Duration = Duration::from_secs(1);
+/// Must exceed the time for which a core holds a long poll.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shorter, because after a core fails, the shard's next leader waits for this node's next fetch
+/// before it dispatches.
+const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Each shard has the requests of this life one at a time.
+/// One proposer per shard, so that each shard has at most one request from this node in flight.
 #[derive(Debug, Default)]
 pub(crate) struct LogWriters(Mutex<BTreeMap<u8, Arc<tokio::sync::Mutex<Proposer>>>>);
 
 impl Replicant {
-    /// Has the commands written to the shard in order, exactly once, however long it takes. For who
-    /// does not wait for the end, the outcome is unknown.
+    /// Commits the commands to a shard, in order and exactly once, retrying without a time limit.
+    /// If the future is dropped, the outcome is unknown.
     pub async fn write_log(
         &self,
         shard: u8,
@@ -37,53 +39,61 @@ impl Replicant {
         self.inner.write_log(shard, commands).await
     }
 
-    /// What has come to a shard that clients of this node want. An error says why there is no
-    /// answer now.
+    /// Long-polls a shard for messages for this node's clients. Makes one attempt; the caller
+    /// retries.
     pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
-        match self.ask_log(&LogRequest::Read(read), READ).await? {
-            LogResponse::Portion(portion) => Ok(portion),
-            _ => Err(undecided("the core answered something else")),
+        match self.call_log(&LogRequest::Read(read), READ_TIMEOUT).await? {
+            LogResponse::Messages(batch) => Ok(batch),
+            _ => Err(unavailable("unexpected response from the core")),
         }
     }
 
-    /// What there is for the members that a group has at this node.
-    pub async fn take_for_group(&self, wish: GroupFetch) -> Result<Assignment, FeedRefusal> {
-        let by = self.inner.origin();
-        let take = GroupFetchRequest { by, wish };
-        match self.ask_log(&LogRequest::Take(take), TAKE).await? {
-            LogResponse::Dealt(dealt) => Ok(dealt),
-            _ => Err(undecided("the core answered something else")),
+    /// Fetches messages for this node's members of a shared subscription.
+    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
+        let origin = self.inner.origin();
+        let request = GroupFetchRequest { origin, fetch };
+        match self
+            .call_log(&LogRequest::FetchGroup(request), GROUP_FETCH_TIMEOUT)
+            .await?
+        {
+            LogResponse::Assigned(assignment) => Ok(assignment),
+            _ => Err(unavailable("unexpected response from the core")),
         }
     }
 
-    async fn ask_log(
+    async fn call_log(
         &self,
         request: &LogRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<LogResponse, FeedRefusal> {
-        // Before that, cores do not know what clients of this life want, and would leave it out.
-        if !*self.inner.is_settled.borrow() {
-            return Err(undecided("this node's clients are not announced yet"));
+        // Until the resync completes, the cores lack this node's routes and would skip its
+        // messages.
+        if !*self.inner.is_synced.borrow() {
+            return Err(unavailable(
+                "this node has not registered its clients and routes yet",
+            ));
         }
-        let mut upstream = self.inner.followed.subscribe();
-        let followed = upstream.borrow_and_update().clone();
-        let (core, transport) = followed.ok_or_else(|| undecided("no core is followed"))?;
-        let answer = transport.call(core, Service::Log, request.encode().into(), patience);
-        let switched = upstream.wait_for(|it| it.as_ref().is_some_and(|(next, _)| *next != core));
-        let answer = tokio::select! {
+        let mut upstream = self.inner.upstream.subscribe();
+        let current = upstream.borrow_and_update().clone();
+        let (core, transport) =
+            current.ok_or_else(|| unavailable("this node has no upstream core"))?;
+        let response = transport.call(core, Service::Log, request.encode().into(), timeout);
+        let switched =
+            upstream.wait_for(|upstream| upstream.as_ref().is_some_and(|(next, _)| *next != core));
+        let response = tokio::select! {
             biased;
-            answer = answer => answer.map_err(undecided)?,
-            _ = switched => return Err(undecided("the replicant switched to another core")),
+            response = response => response.map_err(unavailable)?,
+            _ = switched => return Err(unavailable("the replicant switched to another core")),
         };
-        match LogResponse::decode(&answer).map_err(undecided)? {
+        match LogResponse::decode(&response).map_err(unavailable)? {
             LogResponse::Refused(refusal) => Err(refusal),
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 }
 
-fn undecided(detail: impl ToString) -> FeedRefusal {
-    FeedRefusal::Undecided {
+fn unavailable(detail: impl ToString) -> FeedRefusal {
+    FeedRefusal::Unavailable {
         detail: detail.to_string(),
     }
 }
@@ -91,25 +101,25 @@ fn undecided(detail: impl ToString) -> FeedRefusal {
 impl Inner {
     async fn write_log(&self, shard: u8, commands: Vec<Command>) -> Result<Replies, ProposeError> {
         let writer = {
-            let mut writers = locked(&self.log_writers.0);
-            let new = || Arc::new(tokio::sync::Mutex::new(Proposer::new(self.origin())));
-            Arc::clone(writers.entry(shard).or_insert_with(new))
+            let mut writers = lock(&self.log_writers.0);
+            let new_writer = || Arc::new(tokio::sync::Mutex::new(Proposer::new(self.origin())));
+            Arc::clone(writers.entry(shard).or_insert_with(new_writer))
         };
         let mut writer = writer.lock().await;
         let origin = self.origin();
-        let sequence = writer.next(origin);
+        let sequence = writer.next_sequence(origin);
         let request = wire::encode_request(&Request {
             origin,
             sequence,
             commands,
         });
         let message = LogRequest::Propose { shard, request }.encode();
-        let read = |answer: &[u8]| match LogResponse::decode(answer) {
+        let decode = |response: &[u8]| match LogResponse::decode(response) {
             Ok(LogResponse::Proposed { outcome }) => Ok(Ok(outcome)),
             Ok(LogResponse::Refused(refusal)) => Ok(Err(refusal)),
-            Ok(_) => Err(String::from("the core answered something else")),
+            Ok(_) => Err(String::from("unexpected response from the core")),
             Err(error) => Err(error.to_string()),
         };
-        self.submit(Service::Log, message.into(), read).await
+        self.submit(Service::Log, message.into(), decode).await
     }
 }

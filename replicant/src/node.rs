@@ -1,4 +1,5 @@
-//! A handle to a replicant, from its start to its end.
+//! `Replicant`, the public handle for starting, querying and stopping a replicant, and its
+//! settings.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -21,92 +22,93 @@ use quorate_transport::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::belonging;
-use crate::entering::{self, JoinError};
-use crate::heed::ViewObserver;
 use crate::identity::ReplicantIdentity;
-use crate::inner::{Inner, locked};
+use crate::inner::{Inner, lock};
+use crate::join::{self, JoinError};
+use crate::lifecycle;
+use crate::observer::ViewObserver;
+use crate::platform::{DiskError, Platform};
 use crate::proposer::{Committed, ProposeError};
-use crate::standing::Readiness;
-use crate::surroundings::{DiskError, Platform};
+use crate::readiness::Readiness;
 
-/// Who does not say within this how it is, says nothing.
-const REPORT: Duration = Duration::from_millis(700);
-const ASK: Duration = Duration::from_secs(2);
-const ASKED_AT_ONCE: usize = 16;
-const FAREWELL: Duration = Duration::from_secs(2);
+/// Members that take longer to send their status report are left out.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_CONCURRENT_REPORTS: usize = 16;
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a replicant is told at its start.
+/// The configuration and callbacks that a replicant starts with.
 pub struct ReplicantSettings {
     pub name: NodeName,
     pub cluster_name: ClusterName,
-    /// Where cores may be found: host and port. None until there is an answer.
-    pub places: watch::Receiver<Option<Vec<String>>>,
-    /// Where others reach this node.
+    /// The `host:port` addresses at which cores may be found. `None` until discovery has a result.
+    pub discovered_cores: watch::Receiver<Option<Vec<String>>>,
+    /// The addresses at which other nodes reach this one.
     pub advertise: Vec<String>,
     pub version: String,
     pub cookie: Option<CookieKey>,
     pub token: Option<JoinToken>,
-    /// Of the operator's own authority, in place of the cluster's.
+    /// Credentials from an external PKI, used instead of those issued by the cluster's CA.
     pub pki: Option<Credentials>,
     pub timing: Timing,
     pub transport: TransportConfig,
     pub environment: Environment,
     pub hash_seed: u64,
-    pub heed: Arc<dyn ViewObserver>,
-    pub courier: Arc<dyn ForwardHandler>,
-    /// How many clients are connected to the node.
+    pub observer: Arc<dyn ViewObserver>,
+    /// Receives the messages that other brokers forward to this node.
+    pub forward_handler: Arc<dyn ForwardHandler>,
+    /// Returns the number of connected MQTT clients.
     pub clients: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
 }
 
-/// Clones share the node. Ends with [`Replicant::shutdown`].
+/// A cloneable handle to a running replicant, which runs until [`Replicant::shutdown`].
 #[derive(Clone)]
 pub struct Replicant {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// Why a replicant did not start.
+/// Why a replicant failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicantError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     #[error(
-        "this node is {stored}, and its configuration says {configured}; a name is chosen once"
+        "node.name is {configured}, but the data directory belongs to node {stored}; \
+         a node cannot be renamed"
     )]
-    OtherName {
+    NameMismatch {
         stored: NodeName,
         configured: NodeName,
     },
     #[error(
-        "this node is in the cluster {stored}, and its configuration says {configured}; \
-         a cluster keeps its name"
+        "cluster.name is {configured}, but this node is a member of cluster {stored}; \
+         a cluster cannot be renamed"
     )]
-    OtherCluster {
+    ClusterMismatch {
         stored: ClusterName,
         configured: ClusterName,
     },
-    #[error("this node has no key: {0}")]
+    #[error("failed to generate the node key: {0}")]
     Key(String),
-    #[error(
-        "node.token: no core lets a replicant in that has neither a token nor the cluster's cookie"
-    )]
-    NothingToShow,
+    #[error("node.token: a replicant needs a join token or the cluster's cookie to join")]
+    MissingCredentials,
 }
 
 impl Replicant {
-    /// Returns at once; [`Replicant::watch_standing`] tells how it goes on.
+    /// Starts the replicant in the background. Use [`Replicant::watch_readiness`] to learn when it
+    /// can serve clients.
     pub fn start(
         settings: ReplicantSettings,
-        surroundings: Arc<dyn Platform>,
+        platform: Arc<dyn Platform>,
     ) -> Result<Self, ReplicantError> {
-        let identity = begin_life(&settings, &*surroundings)?;
-        let can_enter = settings.token.is_some() || settings.cookie.is_some();
-        if identity.membership.is_none() && !can_enter {
-            return Err(ReplicantError::NothingToShow);
+        let identity = start_incarnation(&settings, &*platform)?;
+        let can_join = settings.token.is_some() || settings.cookie.is_some();
+        if identity.membership.is_none() && !can_join {
+            return Err(ReplicantError::MissingCredentials);
         }
-        let inner = Arc::new(Inner::new(settings, surroundings, identity));
+        let inner = Arc::new(Inner::new(settings, platform, identity));
         let runtime = Arc::clone(&inner.settings.environment.runtime);
-        runtime.spawn(Box::pin(belonging::run(Arc::clone(&inner))));
+        runtime.spawn(Box::pin(lifecycle::run(Arc::clone(&inner))));
         Ok(Self { inner })
     }
 
@@ -118,35 +120,35 @@ impl Replicant {
         self.inner.identity()
     }
 
-    pub fn watch_standing(&self) -> watch::Receiver<Readiness> {
-        self.inner.standing.subscribe()
+    pub fn watch_readiness(&self) -> watch::Receiver<Readiness> {
+        self.inner.readiness.subscribe()
     }
 
-    /// Why no core has let this node in, if none has.
-    pub fn obstacle(&self) -> Option<JoinError> {
-        locked(&self.inner.obstacle).clone()
+    /// Why the latest admission attempt failed. `None` once the node is admitted.
+    pub fn last_join_error(&self) -> Option<JoinError> {
+        lock(&self.inner.last_join_error).clone()
     }
 
-    /// Has the commands committed in order, all in one entry, and seen by this node, however
-    /// long it takes. For who does not wait for the end, the outcome is unknown.
+    /// Commits the commands in order, in one entry, and waits until this node has applied it.
+    /// Retries without a time limit. If the future is dropped, the outcome is unknown.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, ProposeError> {
-        // A life that is not announced may not ask for anything.
-        let mut announced = self.inner.is_announced.subscribe();
-        let known = announced.wait_for(|is_announced| *is_announced);
-        known.await.map_err(|_| ProposeError::Stopped)?;
+        // The cluster rejects requests from an unregistered incarnation.
+        let mut registered = self.inner.is_registered.subscribe();
+        let wait = registered.wait_for(|is_registered| *is_registered);
+        wait.await.map_err(|_| ProposeError::Stopped)?;
         self.inner.propose(commands).await
     }
 
-    /// Looks at what this node knows; not at all before it knows anything. Under a lock: it
-    /// must be quick.
-    pub fn view(&self, look: impl FnOnce(&ClusterView)) {
-        if let Some(following) = &*self.inner.following() {
-            look(following.view());
+    /// Calls `read` with the cluster view, unless there is none yet. The view is locked during the
+    /// call, so it must be quick.
+    pub fn view(&self, read: impl FnOnce(&ClusterView)) {
+        if let Some(replica) = &*self.inner.replica() {
+            read(replica.view());
         }
     }
 
-    /// Waits until all nodes that serve clients have heeded what was decided up to there.
-    pub async fn heeded_by_all(&self, revision: Revision) {
+    /// Waits until every node that serves clients has applied `revision` and acted on it.
+    pub async fn wait_until_visible(&self, revision: Revision) {
         let mut watermark = self.inner.watermark.subscribe();
         // The sender lives as long as this handle.
         let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
@@ -156,145 +158,154 @@ impl Replicant {
         self.inner.report()
     }
 
-    /// What all members say of themselves that answer soon.
+    /// Collects the status reports of all members that respond in time, including this node.
     pub async fn reports(&self) -> BTreeMap<NodeId, NodeReport> {
-        let own = self.report();
+        let local_report = self.report();
         let mut others = Vec::new();
         self.view(|view| {
             let members = view.members().map(|member| member.id);
-            others = members.filter(|node| *node != own.node).collect();
+            others = members.filter(|node| *node != local_report.node).collect();
         });
-        let asked = others.into_iter().map(|node| async move {
-            let (_, transport) = self.followed()?;
+        let calls = others.into_iter().map(|node| async move {
+            let (_, transport) = self.upstream()?;
             let request = ControlRequest::Report.encode().into();
-            let answer = transport.call(node, Service::Control, request, REPORT);
-            match ControlResponse::decode(&answer.await.ok()?) {
+            let response = transport.call(node, Service::Control, request, REPORT_TIMEOUT);
+            match ControlResponse::decode(&response.await.ok()?) {
                 Ok(ControlResponse::Report(report)) => Some((node, report)),
                 _ => None,
             }
         });
-        let asked = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
-        let mut reports: BTreeMap<_, _> = asked.filter_map(ready).collect().await;
-        reports.insert(own.node, own);
+        let calls = stream::iter(calls).buffer_unordered(MAX_CONCURRENT_REPORTS);
+        let mut reports: BTreeMap<_, _> = calls.filter_map(ready).collect().await;
+        reports.insert(local_report.node, local_report);
         reports
     }
 
-    /// One question to one member, which may be this node.
-    pub async fn ask(
+    /// Sends one control request to a member, which may be this node.
+    pub async fn call(
         &self,
         node: NodeId,
         request: ControlRequest,
     ) -> Result<ControlResponse, String> {
         if node == self.inner.origin().node {
-            return Ok(self.inner.answer(request).await);
+            return Ok(self.inner.handle_control(request).await);
         }
-        let transport = locked(&self.inner.transport).clone();
-        let transport = transport.ok_or("this node is in no cluster")?;
+        let transport = lock(&self.inner.transport).clone();
+        let transport = transport.ok_or("this node is not in a cluster")?;
         let request = request.encode().into();
-        let answer = transport.call(node, Service::Control, request, ASK).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        ControlResponse::decode(&answer).map_err(|error| error.to_string())
+        let response = transport
+            .call(node, Service::Control, request, CALL_TIMEOUT)
+            .await;
+        let response = response.map_err(|error| error.to_string())?;
+        ControlResponse::decode(&response).map_err(|error| error.to_string())
     }
 
-    /// How many entries this node is behind the core that it follows.
+    /// The number of entries by which this node trails its upstream core.
     pub fn lag(&self) -> u64 {
         self.inner.lag()
     }
 
-    /// None before the first lease.
-    pub fn leased_until(&self) -> Option<Instant> {
-        locked(&self.inner.lease).until()
+    /// When the lease expires or expired. `None` if none has been granted for the current
+    /// incarnation and view.
+    pub fn lease_deadline(&self) -> Option<Instant> {
+        lock(&self.inner.lease).deadline()
     }
 
-    /// The core that it follows, and its end of the network.
-    pub fn followed(&self) -> Option<(NodeId, Transport)> {
-        self.inner.followed.borrow().clone()
+    /// The core that this node replicates from, and this node's transport.
+    pub fn upstream(&self) -> Option<(NodeId, Transport)> {
+        self.inner.upstream.borrow().clone()
     }
 
-    /// How often it has begun with a snapshot.
+    /// The number of times the view was restored from a snapshot.
     pub fn snapshots(&self) -> u64 {
         self.inner.snapshots.load(Relaxed)
     }
 
-    /// How often it had something else than its core.
-    pub fn misfits(&self) -> u64 {
-        self.inner.misfits.load(Relaxed)
+    /// The number of times the view diverged from the upstream core's.
+    pub fn divergences(&self) -> u64 {
+        self.inner.divergences.load(Relaxed)
     }
 
-    /// How many connections and requests of other nodes were refused.
+    /// The number of connections and requests from other nodes that were refused.
     pub fn refusals(&self) -> u64 {
         self.inner.refusals.count()
     }
 
-    /// Waits until the node cannot go on; for ever if that never happens.
+    /// Waits for a fatal error and returns its description. Never returns otherwise.
     pub async fn failed(&self) -> String {
         let mut failure = self.inner.failure.subscribe();
         match failure.wait_for(Option::is_some).await {
             Ok(failure) => failure.clone().unwrap_or_default(),
-            Err(_) => String::from("the node is gone"),
+            Err(_) => String::from("the replicant has stopped"),
         }
     }
 
-    /// Tells the cluster that this life is over, so that nobody waits for its lease to end.
-    pub async fn say_down(&self) {
+    /// Marks this incarnation down before a shutdown, so that the cluster need not wait for its
+    /// lease to expire.
+    pub async fn deregister(&self) {
         let Origin { node, incarnation } = self.inner.origin();
         let down = Command::MemberDown { node, incarnation };
-        self.inner.is_parting.store(true, Relaxed);
-        let is_announced = *self.inner.is_announced.borrow();
-        if is_announced {
-            let said = tokio::time::timeout(FAREWELL, self.inner.propose(vec![down]));
-            // Otherwise the lease ends by itself.
-            let _ = said.await;
+        self.inner.is_deregistering.store(true, Relaxed);
+        let is_registered = *self.inner.is_registered.borrow();
+        if is_registered {
+            let proposal = tokio::time::timeout(DEREGISTER_TIMEOUT, self.inner.propose(vec![down]));
+            // Best effort: if this fails, the lease simply expires.
+            let _ = proposal.await;
         }
     }
 
-    /// Stops without leaving the cluster; returns when all is let go of.
+    /// Stops the replicant without removing it from the cluster. Returns once its tasks and
+    /// transport have stopped.
     pub async fn shutdown(&self) {
         self.inner.is_stopping.send_replace(true);
-        let mut over = self.inner.is_over.subscribe();
-        let _ = over.wait_for(|is_over| *is_over).await;
+        let mut stopped = self.inner.is_stopped.subscribe();
+        let _ = stopped.wait_for(|is_stopped| *is_stopped).await;
     }
 }
 
-/// Reads the identity, or makes the first one, and counts this life.
-fn begin_life(
+/// Loads or creates the identity, checks it against the settings, and saves it with the next
+/// incarnation.
+fn start_incarnation(
     settings: &ReplicantSettings,
-    surroundings: &dyn Platform,
+    platform: &dyn Platform,
 ) -> Result<ReplicantIdentity, ReplicantError> {
-    let mut identity = match surroundings.load_identity()? {
+    let mut identity = match platform.load_identity()? {
         Some(stored) if stored.name != settings.name => {
-            return Err(ReplicantError::OtherName {
+            return Err(ReplicantError::NameMismatch {
                 stored: stored.name,
                 configured: settings.name.clone(),
             });
         }
         Some(stored) => {
-            let cluster = stored.membership.as_ref().map(|it| &it.cluster_name);
+            let cluster = stored
+                .membership
+                .as_ref()
+                .map(|membership| &membership.cluster_name);
             if let Some(cluster) = cluster
                 && *cluster != settings.cluster_name
             {
-                return Err(ReplicantError::OtherCluster {
+                return Err(ReplicantError::ClusterMismatch {
                     stored: cluster.clone(),
                     configured: settings.cluster_name.clone(),
                 });
             }
             stored
         }
-        None => newborn(settings.name.clone(), Incarnation::default(), surroundings)?,
+        None => new_identity(settings.name.clone(), Incarnation::default(), platform)?,
     };
     identity.incarnation = identity.incarnation.next();
-    surroundings.save_identity(&identity)?;
+    platform.save_identity(&identity)?;
     Ok(identity)
 }
 
-/// Somebody whom no cluster has seen, after so many lives.
-pub(crate) fn newborn(
+/// Creates an identity with a new node ID and key, and no membership.
+pub(crate) fn new_identity(
     name: NodeName,
     incarnation: Incarnation,
-    surroundings: &dyn Platform,
+    platform: &dyn Platform,
 ) -> Result<ReplicantIdentity, ReplicantError> {
-    let made = entering::new_key(surroundings.random());
-    let (node, key) = made.map_err(|error| ReplicantError::Key(error.to_string()))?;
+    let generated = join::generate_id_and_key(platform.random());
+    let (node, key) = generated.map_err(|error| ReplicantError::Key(error.to_string()))?;
     Ok(ReplicantIdentity {
         name,
         incarnation,

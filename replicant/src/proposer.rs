@@ -1,4 +1,6 @@
-//! Gets what this node wants committed, exactly once, by way of the core that it follows.
+//! Commits a replicant's commands through its upstream core, exactly once. One request is in flight
+//! at a time, and it is retried with the same sequence number so that the cluster can deduplicate
+//! it.
 
 use std::time::Duration;
 
@@ -11,21 +13,22 @@ use quorate_transport::{Backoff, Service};
 
 use crate::inner::Inner;
 
-/// A core may have to wait for an election before it can answer.
-const CALL: Duration = Duration::from_secs(3);
+/// Long enough for the core to wait out a leader election.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Several commands took effect, all at one revision; this node's view has come to it.
+/// The result of a proposal. All commands took effect at `revision`, which this node's view has
+/// reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
     pub revision: Revision,
-    /// One a command, in order.
+    /// One reply per command, in order.
     pub replies: Vec<Reply>,
 }
 
-/// Why there are no replies.
+/// Why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    #[error("this node stops; the outcome is unknown")]
+    #[error("the node is shutting down; the outcome is unknown")]
     Stopped,
     #[error("the cluster refused this node's request: {0}")]
     Rejected(RequestRejection),
@@ -33,50 +36,50 @@ pub enum ProposeError {
     Refused(FeedRefusal),
 }
 
-/// The requests of this life, one at a time.
+/// Numbers the requests of one incarnation.
 #[derive(Debug)]
 pub(crate) struct Proposer {
     origin: Origin,
-    last: Sequence,
+    last_sequence: Sequence,
 }
 
 impl Proposer {
     pub(crate) fn new(origin: Origin) -> Self {
         Self {
             origin,
-            last: Sequence::default(),
+            last_sequence: Sequence::default(),
         }
     }
 
-    /// Later lives count from the beginning.
-    pub(crate) fn next(&mut self, origin: Origin) -> Sequence {
+    /// Returns the next sequence number, starting over for a new incarnation.
+    pub(crate) fn next_sequence(&mut self, origin: Origin) -> Sequence {
         if self.origin != origin {
             *self = Self::new(origin);
         }
-        self.last = self.last.next();
-        self.last
+        self.last_sequence = self.last_sequence.next();
+        self.last_sequence
     }
 }
 
 impl Inner {
-    /// Who asks while another request is on its way waits for it.
+    /// Commits the commands and waits until the local view includes them. Concurrent calls queue.
     pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Committed, ProposeError> {
         let mut proposer = self.proposer.lock().await;
         let origin = self.origin();
-        let sequence = proposer.next(origin);
+        let sequence = proposer.next_sequence(origin);
         let request = wire::encode_request(&Request {
             origin,
             sequence,
             commands,
         });
         let message = FeedRequest::Propose { request }.encode();
-        let read = |answer: &[u8]| match FeedResponse::decode(answer) {
+        let decode = |response: &[u8]| match FeedResponse::decode(response) {
             Ok(FeedResponse::Proposed { outcome }) => Ok(Ok(outcome)),
             Ok(FeedResponse::Refused(refusal)) => Ok(Err(refusal)),
-            Ok(other) => Err(format!("{other:?} is no answer to a proposal")),
+            Ok(other) => Err(format!("unexpected response to a proposal: {other:?}")),
             Err(error) => Err(error.to_string()),
         };
-        let replies = self.submit(Service::Feed, message.into(), read).await?;
+        let replies = self.submit(Service::Feed, message.into(), decode).await?;
         drop(proposer);
         let mut applied = self.applied.subscribe();
         // The sender lives as long as the node.
@@ -89,47 +92,49 @@ impl Inner {
         })
     }
 
-    /// Asks core after core until one has an answer. The request stays the same, so it does
-    /// not matter how often it arrives. `read` finds the encoded outcome in an answer, or why
-    /// there is none.
+    /// Sends `message` to the current upstream until it gets an outcome or a permanent refusal.
+    /// Duplicates are harmless, as the sequence number is unchanged. `decode` extracts the encoded
+    /// outcome or the refusal from a response.
     pub(crate) async fn submit(
         &self,
         service: Service,
         message: bytes::Bytes,
-        read: impl Fn(&[u8]) -> Result<Result<Vec<u8>, FeedRefusal>, String>,
+        decode: impl Fn(&[u8]) -> Result<Result<Vec<u8>, FeedRefusal>, String>,
     ) -> Result<Replies, ProposeError> {
-        let mut followed = self.followed.subscribe();
+        let mut upstream = self.upstream.subscribe();
         let mut backoff = Backoff::default();
         loop {
-            let target = followed.borrow_and_update().clone();
+            let target = upstream.borrow_and_update().clone();
             let Some((core, transport)) = target else {
-                if followed.changed().await.is_err() {
+                if upstream.changed().await.is_err() {
                     return Err(ProposeError::Stopped);
                 }
                 continue;
             };
-            let call = transport.call(core, service, message.clone(), CALL);
-            let answer = tokio::select! {
+            let call = transport.call(core, service, message.clone(), CALL_TIMEOUT);
+            let response = tokio::select! {
                 biased;
-                answer = call => answer,
-                // What a lost core was asked, another one is asked sooner.
-                _ = followed.changed() => continue,
+                response = call => response,
+                // Retry on the new upstream at once instead of waiting for the old one to time out.
+                _ = upstream.changed() => continue,
             };
-            match answer.map(|answer| read(&answer)) {
+            match response.map(|response| decode(&response)) {
                 Ok(Ok(Ok(outcome))) => match wire::decode_outcome(&outcome) {
                     Ok(outcome) => return outcome.map_err(ProposeError::Rejected),
-                    Err(error) => tracing::warn!(%core, %error, "an answer cannot be read"),
+                    Err(error) => {
+                        tracing::warn!(%core, %error, "failed to decode a proposal outcome; retrying");
+                    }
                 },
                 Ok(Ok(Err(
                     refusal @ (FeedRefusal::Malformed { .. }
                     | FeedRefusal::NotAllowed { .. }
                     | FeedRefusal::TooLarge { .. }),
                 ))) => return Err(ProposeError::Refused(refusal)),
-                other => tracing::debug!(%core, ?other, "a request is sent again"),
+                other => tracing::debug!(%core, result = ?other, "proposal failed; retrying"),
             }
             tokio::select! {
                 biased;
-                Ok(()) = followed.changed() => backoff.reset(),
+                Ok(()) = upstream.changed() => backoff.reset(),
                 () = backoff.wait() => {}
             }
         }

@@ -1,4 +1,4 @@
-//! Settings of a transport.
+//! Limits and timeouts of the node-to-node transport, and the QUIC parameters derived from them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,122 +9,127 @@ use quorate_model::cluster::node_name::NodeName;
 
 use crate::connection::hello::{PROTOCOLS, ProtocolRange};
 
+/// Receive window of a single stream.
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
-/// All streams of a connection together.
+/// Send and receive window of a connection to a peer, shared by all its streams.
 pub(crate) const PEER_WINDOW_BYTES: u32 = 64 << 20;
-/// What a datagram may hold where the path takes it; loopback and jumbo frames do.
-/// quinn hands ten at once to the kernel, which takes 64 KiB: beyond that they are
-/// dropped unseen, and what looks like a black hole makes them small for good.
-pub(crate) const DATAGRAM_BYTES: u16 = 6_500;
-const STRANGER_WINDOW_BYTES: u32 = 64 << 10;
-const STRANGER_STREAMS: u32 = 2;
+/// Upper bound for MTU discovery; loopback and jumbo-frame paths reach it.
+///
+/// quinn passes up to ten datagrams to the kernel in one send, which is limited to 64 KiB. Larger
+/// sends are dropped silently. quinn takes that for an MTU black hole and falls back to small
+/// datagrams permanently.
+pub(crate) const MAX_DATAGRAM_BYTES: u16 = 6_500;
+const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
+const MAX_UNAUTHENTICATED_STREAMS: u32 = 2;
 
 #[derive(Debug, Clone)]
 pub struct TransportConfig {
-    /// What this node speaks.
+    /// The protocol versions that this node supports.
     pub protocols: ProtocolRange,
-    /// Where to dial a node instead of where it says it is.
-    pub dial: BTreeMap<NodeName, String>,
+    /// Addresses to dial instead of the ones that the named nodes advertise.
+    pub dial_overrides: BTreeMap<NodeName, String>,
     pub limits: TransportLimits,
     pub timing: TransportTiming,
-    /// Off in the simulator, whose network has no sizes to discover.
-    pub discovers_mtu: bool,
+    /// Enables path MTU discovery. Off in the simulator, whose network has no MTU.
+    pub enable_mtu_discovery: bool,
 }
 
 #[derive(Debug, Clone)]
 pub struct TransportLimits {
-    /// One message, either way.
-    pub message_bytes: usize,
-    /// One frame of a flow. A client's message may be larger than any of ours.
-    pub flow_bytes: usize,
-    /// Streams that a peer may have open, of each kind.
-    pub streams: u32,
-    /// Handshakes under way; beyond half of it an address has to show that it
-    /// can receive, beyond all of it the oldest makes room.
-    pub handshakes: usize,
-    /// Nodes without a certificate that are being let in at once.
-    pub visits: usize,
+    /// Maximum size of an RPC request or response.
+    pub max_message_bytes: usize,
+    /// Maximum size of a frame on a one-way stream. These carry forwarded MQTT messages, which can
+    /// be larger than any RPC.
+    pub max_one_way_frame_bytes: usize,
+    /// Maximum number of streams that a peer may open, counted separately for bidirectional and
+    /// unidirectional streams.
+    pub max_streams: u32,
+    /// Maximum number of concurrent incoming handshakes. From half of this limit, senders must
+    /// validate their address with a QUIC Retry. At the limit, the oldest handshake is aborted.
+    pub max_handshakes: usize,
+    /// Maximum number of concurrent connections from joining nodes, which are unauthenticated.
+    pub max_join_connections: usize,
 }
 
 #[derive(Debug, Clone)]
 pub struct TransportTiming {
-    /// A connection that hears nothing for so long is dead.
-    pub idle: Duration,
-    pub keep_alive: Duration,
-    /// How long one attempt to reach one address may take.
-    pub dial: Duration,
-    /// How long a peer may take to say who it is.
-    pub handshake: Duration,
-    /// The longest pause between attempts.
-    pub backoff: Duration,
-    /// The same for a peer that refuses.
-    pub refused_backoff: Duration,
-    /// A call on a connection that is silent for so long makes a new one: the other side may
-    /// have begun anew, and after a cut QUIC's own retries may be seconds apart.
-    pub suspect: Duration,
+    /// A connection that receives nothing for this long is closed.
+    pub idle_timeout: Duration,
+    pub keep_alive_interval: Duration,
+    /// Timeout for one connection attempt to one address.
+    pub dial_timeout: Duration,
+    /// Time allowed for an incoming connection to complete the TLS and `Hello` handshakes.
+    pub handshake_timeout: Duration,
+    /// Maximum delay between connection attempts.
+    pub max_backoff: Duration,
+    /// Maximum delay between connection attempts after a refusal that is likely to persist.
+    pub max_refused_backoff: Duration,
+    /// If a call's connection is silent for this long, a new connection is dialled. The peer may
+    /// have restarted, and after a partition QUIC's own retransmissions can be seconds apart.
+    pub redial_after_silence: Duration,
 }
 
 impl Default for TransportConfig {
     fn default() -> Self {
         Self {
             protocols: PROTOCOLS,
-            dial: BTreeMap::new(),
+            dial_overrides: BTreeMap::new(),
             limits: TransportLimits {
-                message_bytes: 24 << 20,
-                flow_bytes: 272 << 20,
-                streams: 64,
-                handshakes: 128,
-                visits: 16,
+                max_message_bytes: 24 << 20,
+                max_one_way_frame_bytes: 272 << 20,
+                max_streams: 64,
+                max_handshakes: 128,
+                max_join_connections: 16,
             },
             timing: TransportTiming {
-                idle: Duration::from_secs(4),
-                keep_alive: Duration::from_secs(1),
-                dial: Duration::from_secs(2),
-                handshake: Duration::from_secs(5),
-                backoff: Duration::from_secs(1),
-                refused_backoff: Duration::from_secs(15),
-                suspect: Duration::from_millis(500),
+                idle_timeout: Duration::from_secs(4),
+                keep_alive_interval: Duration::from_secs(1),
+                dial_timeout: Duration::from_secs(2),
+                handshake_timeout: Duration::from_secs(5),
+                max_backoff: Duration::from_secs(1),
+                max_refused_backoff: Duration::from_secs(15),
+                redial_after_silence: Duration::from_millis(500),
             },
-            discovers_mtu: true,
+            enable_mtu_discovery: true,
         }
     }
 }
 
 impl TransportConfig {
-    /// For connections to nodes whose certificate was checked.
-    pub(crate) fn quic_to_peers(&self) -> Arc<quinn::TransportConfig> {
-        let mut quic = self.quic();
+    /// QUIC parameters for outgoing connections.
+    pub(crate) fn outgoing_quic_config(&self) -> Arc<quinn::TransportConfig> {
+        let mut quic = self.base_quic_config();
         quic.receive_window(VarInt::from_u32(PEER_WINDOW_BYTES))
-            .max_concurrent_uni_streams(VarInt::from_u32(self.limits.streams));
+            .max_concurrent_uni_streams(VarInt::from_u32(self.limits.max_streams));
         Arc::new(quic)
     }
 
-    /// For connections of whoever dials: all that they can make this node keep
-    /// is this much, until they have shown who they are.
-    pub(crate) fn quic_from_anybody(&self) -> Arc<quinn::TransportConfig> {
-        let mut quic = self.quic();
-        quic.receive_window(VarInt::from_u32(STRANGER_WINDOW_BYTES))
-            .send_window(u64::from(STRANGER_WINDOW_BYTES))
-            .max_concurrent_bidi_streams(VarInt::from_u32(STRANGER_STREAMS));
+    /// QUIC parameters for incoming connections. The small windows limit the memory that a dialler
+    /// can consume; they are raised once it has authenticated.
+    pub(crate) fn incoming_quic_config(&self) -> Arc<quinn::TransportConfig> {
+        let mut quic = self.base_quic_config();
+        quic.receive_window(VarInt::from_u32(UNAUTHENTICATED_WINDOW_BYTES))
+            .send_window(u64::from(UNAUTHENTICATED_WINDOW_BYTES))
+            .max_concurrent_bidi_streams(VarInt::from_u32(MAX_UNAUTHENTICATED_STREAMS));
         Arc::new(quic)
     }
 
-    fn quic(&self) -> quinn::TransportConfig {
+    fn base_quic_config(&self) -> quinn::TransportConfig {
         let mut quic = quinn::TransportConfig::default();
-        quic.max_concurrent_bidi_streams(VarInt::from_u32(self.limits.streams))
+        quic.max_concurrent_bidi_streams(VarInt::from_u32(self.limits.max_streams))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .datagram_receive_buffer_size(None)
-            .max_idle_timeout(IdleTimeout::try_from(self.timing.idle).ok())
-            .keep_alive_interval(Some(self.timing.keep_alive))
+            .max_idle_timeout(IdleTimeout::try_from(self.timing.idle_timeout).ok())
+            .keep_alive_interval(Some(self.timing.keep_alive_interval))
             .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
             .send_window(u64::from(PEER_WINDOW_BYTES))
-            .mtu_discovery_config(self.discovers_mtu.then(mtu_discovery));
+            .mtu_discovery_config(self.enable_mtu_discovery.then(mtu_discovery));
         quic
     }
 }
 
 fn mtu_discovery() -> MtuDiscoveryConfig {
     let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(DATAGRAM_BYTES);
+    discovery.upper_bound(MAX_DATAGRAM_BYTES);
     discovery
 }

@@ -1,9 +1,12 @@
-//! A node's end of the cluster's network.
+//! [`Transport`], a node's QUIC endpoint for talking to the other nodes of its cluster.
+//!
+//! It keeps one `PeerLink` per remote node. A connection carries calls in both directions,
+//! whichever side dialled it.
 //!
 //! ```text
-//! call ── PeerLink ── dial ── greeting ──┐
-//!                                        ├── Connection ── lanes
-//! accept ── greeting ── adopt ───────────┘       └── streams ── Serve
+//! call ── PeerLink ── dial ── handshake ──┐
+//!                                         ├── Connection ── outgoing RPC channels
+//! accept ── handshake ────────────────────┘       └── incoming streams ── Serve
 //! ```
 
 use std::collections::BTreeMap;
@@ -20,64 +23,67 @@ use quorate_model::ids::{Incarnation, NodeId};
 use ring::hmac;
 use tokio::sync::watch;
 
-use crate::config::{DATAGRAM_BYTES, TransportConfig};
+use crate::config::{MAX_DATAGRAM_BYTES, TransportConfig};
 use crate::connection::accept::PendingPeers;
 use crate::connection::directory::PeerDirectory;
 use crate::connection::handshake::{self, HandshakeError};
 use crate::connection::hello::{Hello, Refusal};
 use crate::connection::jitter::Jitter;
 use crate::connection::null_socket::release_port;
-use crate::connection::peer_link::{Failure, PeerLink};
+use crate::connection::peer_link::{DialFailure, PeerLink};
 use crate::connection::refusal_log::RefusalLog;
 use crate::connection::{CloseCode, Connection, ConnectionContext, close};
 use crate::connection::{accept, dial};
 use crate::environment::Environment;
 use crate::pki::credentials::{Credentials, CredentialsError};
 use crate::rpc::link::{Link, LinkError};
-use crate::rpc::server::Host;
+use crate::rpc::server::StreamServer;
 use crate::rpc::service::{Caller, KnownPeer, Serve, Service};
 use crate::stream::one_way::OneWaySender;
 use crate::tasks::TaskGroup;
 
-/// Beyond so many, links to nodes that nobody knows any more are let go of.
-const MOST_LINKS: usize = 1_024;
+/// At this many links, disconnected links to nodes missing from the directory are dropped.
+const LINK_PRUNE_THRESHOLD: usize = 1_024;
 
-/// A handle; clones share the endpoint. Ends with [`Transport::shutdown`].
+/// Handle to a node's endpoint. Clones share the endpoint, which runs until
+/// [`Transport::shutdown`].
 #[derive(Clone)]
 pub struct Transport {
-    inner: Arc<Inner>,
+    inner: Arc<TransportInner>,
 }
 
-pub(crate) struct Inner {
+/// State shared by all `Transport` handles and their background tasks.
+pub(crate) struct TransportInner {
     pub(crate) config: TransportConfig,
     pub(crate) environment: Environment,
     pub(crate) tasks: TaskGroup,
     pub(crate) directory: Arc<PeerDirectory>,
+    /// This node's handshake message, including its current incarnation.
     hello: RwLock<Arc<Hello>>,
-    /// Taken away at the shutdown: the socket is let go of with the last handle.
+    /// `None` after shutdown, because the socket stays open until the last `Endpoint` is dropped.
     endpoint: Mutex<Option<Endpoint>>,
-    peer_config: RwLock<Arc<QuicClientConfig>>,
-    /// Taken away at the shutdown, like the connections: whoever serves may
-    /// hold this transport, and neither would ever end.
-    serve: Mutex<Option<Arc<dyn Serve>>>,
+    client_tls_config: RwLock<Arc<QuicClientConfig>>,
+    /// Cleared at shutdown, like the connections: the handler may hold this transport, which would
+    /// form a reference cycle.
+    handler: Mutex<Option<Arc<dyn Serve>>>,
     peers: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
-    pub(crate) callers: PendingPeers,
+    pub(crate) inbound: PendingPeers,
     pub(crate) refusals: Arc<RefusalLog>,
-    /// What a core said of this node's own standing.
-    verdict: watch::Sender<Option<Refusal>>,
+    /// Set when a core reports that this node was removed or its incarnation was superseded.
+    eviction: watch::Sender<Option<Refusal>>,
     jitter: Mutex<Jitter>,
 }
 
-/// Why a transport did not start.
+/// Why a transport could not be started or could not load new credentials.
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    #[error("the endpoint did not start: {0}")]
+    #[error("cannot start the QUIC endpoint: {0}")]
     Endpoint(#[from] std::io::Error),
 }
 
-/// What a transport is made of.
+/// The inputs to [`Transport::start`].
 pub struct TransportParts {
     pub config: TransportConfig,
     pub environment: Environment,
@@ -85,13 +91,13 @@ pub struct TransportParts {
     pub credentials: Credentials,
     pub hello: Hello,
     pub directory: Arc<PeerDirectory>,
-    pub serve: Arc<dyn Serve>,
-    /// Where those of connections are counted.
+    pub handler: Arc<dyn Serve>,
+    /// Counts and logs refused connections.
     pub refusals: Arc<RefusalLog>,
 }
 
 impl Transport {
-    /// Starts to accept connections.
+    /// Creates the endpoint and starts accepting connections.
     pub fn start(parts: TransportParts) -> Result<Self, TransportError> {
         let TransportParts {
             config,
@@ -100,18 +106,18 @@ impl Transport {
             credentials,
             hello,
             directory,
-            serve,
+            handler,
             refusals,
         } = parts;
         let server = server_config(&config, &environment, &credentials)?;
-        let peer_config = credentials.peer_config(Arc::clone(&environment.time))?;
+        let client_tls_config = credentials.peer_client_config(Arc::clone(&environment.time))?;
         let endpoint = Endpoint::new_with_abstract_socket(
             endpoint_config(&environment, &credentials),
             Some(server),
             socket,
             Arc::clone(&environment.runtime),
         )?;
-        let inner = Arc::new(Inner {
+        let inner = Arc::new(TransportInner {
             tasks: TaskGroup::new(Arc::clone(&environment.runtime)),
             jitter: Mutex::new(Jitter::new(environment.seed)),
             config,
@@ -119,20 +125,20 @@ impl Transport {
             directory,
             hello: RwLock::new(Arc::new(hello)),
             endpoint: Mutex::new(Some(endpoint.clone())),
-            peer_config: RwLock::new(peer_config),
-            serve: Mutex::new(Some(serve)),
+            client_tls_config: RwLock::new(client_tls_config),
+            handler: Mutex::new(Some(handler)),
             peers: Mutex::default(),
-            callers: PendingPeers::default(),
+            inbound: PendingPeers::default(),
             refusals,
-            verdict: watch::Sender::new(None),
+            eviction: watch::Sender::new(None),
         });
         inner
             .tasks
-            .spawn(accept::accept(Arc::clone(&inner), endpoint));
+            .spawn(accept::accept_loop(Arc::clone(&inner), endpoint));
         Ok(Self { inner })
     }
 
-    /// Calls of one service, for whoever needs no more.
+    /// Returns a [`Link`] that can call only `service`.
     pub fn link(&self, service: Service) -> Arc<dyn Link> {
         Arc::new(ServiceLink {
             transport: self.clone(),
@@ -140,6 +146,7 @@ impl Transport {
         })
     }
 
+    /// Sends `request` to `service` on node `to` and waits for the response, dialling if necessary.
     pub async fn call(
         &self,
         to: NodeId,
@@ -147,58 +154,59 @@ impl Transport {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, LinkError> {
-        let limit = self.inner.config.limits.message_bytes;
+        let limit = self.inner.config.limits.max_message_bytes;
         if request.len() > limit {
             let bytes = request.len();
             return Err(LinkError::TooLarge { to, bytes, limit });
         }
-        let link = self.inner.peer(to);
+        let link = self.inner.peer_link(to);
         link.call(&self.inner, service, request, timeout).await
     }
 
-    /// Opens a stream of frames to a node: in order, and without answers.
-    pub async fn open_flow(
+    /// Opens an ordered one-way stream of frames to a node.
+    pub async fn open_one_way(
         &self,
         to: NodeId,
         service: Service,
         timeout: Duration,
     ) -> Result<OneWaySender, LinkError> {
-        let link = self.inner.peer(to);
-        link.open_flow(&self.inner, service, timeout).await
+        let link = self.inner.peer_link(to);
+        link.open_one_way(&self.inner, service, timeout).await
     }
 
-    /// New certificates for new connections; those that are open stay.
-    pub fn renew(&self, credentials: &Credentials) -> Result<(), TransportError> {
+    /// Uses `credentials` for new connections. Open connections are not affected.
+    pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), TransportError> {
         let inner = &self.inner;
         let server = server_config(&inner.config, &inner.environment, credentials)?;
-        let peer_config = credentials.peer_config(Arc::clone(&inner.environment.time))?;
-        if let Some(endpoint) = &*inner.locked_endpoint() {
+        let client_tls_config =
+            credentials.peer_client_config(Arc::clone(&inner.environment.time))?;
+        if let Some(endpoint) = &*inner.lock_endpoint() {
             endpoint.set_server_config(Some(server));
         }
         *inner
-            .peer_config
+            .client_tls_config
             .write()
-            .unwrap_or_else(PoisonError::into_inner) = peer_config;
-        // Whom the old certificates did not please may think otherwise now.
-        for link in inner.locked_peers().values() {
+            .unwrap_or_else(PoisonError::into_inner) = client_tls_config;
+        // Peers that refused the old certificate may accept the new one.
+        for link in inner.lock_peers().values() {
             link.dial_now();
         }
         Ok(())
     }
 
-    /// Where its tasks run.
+    /// The runtime on which the transport's tasks run.
     pub fn runtime(&self) -> &dyn Runtime {
         &*self.inner.environment.runtime
     }
 
-    /// The life that others know this node by.
+    /// The incarnation that this node announces in handshakes.
     pub fn incarnation(&self) -> Incarnation {
         self.inner.hello().incarnation
     }
 
-    /// This node has begun another life without having ended: whoever is connected has to
-    /// hear of it.
-    pub fn begin_life(&self, incarnation: Incarnation) {
+    /// Switches to a new incarnation without a restart. Closes all connections, so that peers learn
+    /// the new incarnation from a fresh handshake.
+    pub fn set_incarnation(&self, incarnation: Incarnation) {
         let inner = &self.inner;
         {
             let mut hello = inner.hello.write().unwrap_or_else(PoisonError::into_inner);
@@ -207,56 +215,56 @@ impl Transport {
                 ..Hello::clone(&hello)
             });
         }
-        for link in inner.locked_peers().values() {
-            link.close(CloseCode::Replaced, "the node has begun another life");
+        for link in inner.lock_peers().values() {
+            link.close(CloseCode::Replaced, "the node has a new incarnation");
             link.dial_now();
         }
     }
 
-    /// Ends all connections of a node that is no member any more.
+    /// Closes all connections to a node that was removed from the cluster.
     pub fn disconnect(&self, node: NodeId) {
-        let link = self.inner.locked_peers().remove(&node);
+        let link = self.inner.lock_peers().remove(&node);
         if let Some(link) = link {
             link.close(CloseCode::Refused, "the node was removed from the cluster");
         }
     }
 
-    /// Tells when a core says that this node was removed from the cluster, or
-    /// that a later life of it has begun.
-    pub fn watch_verdict(&self) -> watch::Receiver<Option<Refusal>> {
-        self.inner.verdict.subscribe()
+    /// Watches for a core reporting that this node was removed from the cluster, or that a newer
+    /// incarnation has superseded it.
+    pub fn watch_eviction(&self) -> watch::Receiver<Option<Refusal>> {
+        self.inner.eviction.subscribe()
     }
 
-    /// Why a node and this one do not get along, when it is no matter of time.
-    pub fn standing_refusal(&self, node: NodeId) -> Option<String> {
-        let link = self.inner.locked_peers().get(&node).cloned();
-        link.and_then(|link| link.standing_refusal())
+    /// Why the last attempt to connect to `node` was refused, if retrying is unlikely to help.
+    pub fn persistent_refusal(&self, node: NodeId) -> Option<String> {
+        let link = self.inner.lock_peers().get(&node).cloned();
+        link.and_then(|link| link.persistent_refusal())
     }
 
     pub fn is_connected(&self, node: NodeId) -> bool {
-        let peers = self.inner.locked_peers();
+        let peers = self.inner.lock_peers();
         peers.get(&node).is_some_and(|link| link.is_connected())
     }
 
-    /// Closes all connections and returns when every task has ended. The other
-    /// sides are told, for as long as `patience` lasts. The port is free soon after it.
-    pub async fn shutdown(&self, patience: Duration) {
-        let endpoint = self.inner.locked_endpoint().take();
+    /// Closes all connections and waits for every task to end. Spends up to `drain_timeout`
+    /// notifying peers. The UDP port is released shortly afterwards.
+    pub async fn shutdown(&self, drain_timeout: Duration) {
+        let endpoint = self.inner.lock_endpoint().take();
         let Some(endpoint) = endpoint else { return };
         let code = VarInt::from_u32(CloseCode::Stopping as u32);
         endpoint.close(code, b"the node is stopping");
         self.inner.tasks.stop().await;
-        self.inner.locked_serve().take();
-        self.inner.locked_peers().clear();
-        // Who does not hear it notices by itself.
-        let _ = tokio::time::timeout(patience, endpoint.wait_idle()).await;
+        self.inner.lock_handler().take();
+        self.inner.lock_peers().clear();
+        // Peers that miss the close detect it through their idle timeout.
+        let _ = tokio::time::timeout(drain_timeout, endpoint.wait_idle()).await;
         release_port(&endpoint);
     }
 }
 
-impl Inner {
-    pub(crate) fn locked_serve(&self) -> MutexGuard<'_, Option<Arc<dyn Serve>>> {
-        self.serve.lock().unwrap_or_else(PoisonError::into_inner)
+impl TransportInner {
+    pub(crate) fn lock_handler(&self) -> MutexGuard<'_, Option<Arc<dyn Serve>>> {
+        self.handler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn hello(&self) -> Arc<Hello> {
@@ -264,11 +272,11 @@ impl Inner {
         Arc::clone(&hello)
     }
 
-    fn locked_peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<PeerLink>>> {
+    fn lock_peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<PeerLink>>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn locked_endpoint(&self) -> MutexGuard<'_, Option<Endpoint>> {
+    fn lock_endpoint(&self) -> MutexGuard<'_, Option<Endpoint>> {
         self.endpoint.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -277,7 +285,7 @@ impl Inner {
         config: quinn::ClientConfig,
         address: SocketAddr,
     ) -> Result<quinn::Connecting, HandshakeError> {
-        let endpoint = self.locked_endpoint();
+        let endpoint = self.lock_endpoint();
         let endpoint = endpoint
             .as_ref()
             .ok_or_else(|| HandshakeError::Connection(String::from("the transport has stopped")))?;
@@ -285,9 +293,10 @@ impl Inner {
         connecting.map_err(|error| HandshakeError::Connection(error.to_string()))
     }
 
-    fn peer(&self, node: NodeId) -> Arc<PeerLink> {
-        let mut peers = self.locked_peers();
-        if peers.len() >= MOST_LINKS && !peers.contains_key(&node) {
+    /// Returns the link to `node`, creating it if necessary.
+    fn peer_link(&self, node: NodeId) -> Arc<PeerLink> {
+        let mut peers = self.lock_peers();
+        if peers.len() >= LINK_PRUNE_THRESHOLD && !peers.contains_key(&node) {
             peers.retain(|node, link| link.is_connected() || self.directory.entry(*node).is_some());
         }
         let link = peers
@@ -296,135 +305,146 @@ impl Inner {
         Arc::clone(link)
     }
 
-    pub(crate) fn draw(&self) -> f64 {
+    /// A pseudo-random number in `0..1` for spreading out retries.
+    pub(crate) fn next_jitter(&self) -> f64 {
         self.jitter
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .draw()
+            .next_f64()
     }
 
-    /// One attempt to reach a node at any of its addresses.
-    pub(crate) async fn dial(self: &Arc<Self>, node: NodeId) -> Result<Arc<Connection>, Failure> {
+    /// Makes one attempt to connect to `node`, trying all its addresses.
+    pub(crate) async fn dial(
+        self: &Arc<Self>,
+        node: NodeId,
+    ) -> Result<Arc<Connection>, DialFailure> {
         let Some(entry) = self.directory.entry(node) else {
-            return Err(Failure {
-                detail: String::from("no address of it is known"),
-                is_lasting: false,
+            return Err(DialFailure {
+                detail: String::from("no known address"),
+                is_persistent: false,
             });
         };
-        let addresses = match self.config.dial.get(&entry.name) {
+        let addresses = match self.config.dial_overrides.get(&entry.name) {
             Some(address) => std::slice::from_ref(address),
             None => &entry.addresses[..],
         };
         let config = self.client_config();
-        let dialed = dial::race(&self.environment, &self.config, addresses, |address| {
+        let attempt = dial::race_addresses(&self.environment, &self.config, addresses, |address| {
             let connecting = self.connect(config.clone(), address);
-            async move { self.greet(connecting, node).await }
+            async move { self.complete_outgoing(connecting, node).await }
         });
-        dialed.await.map_err(|(detail, error)| Failure {
+        attempt.await.map_err(|(detail, error)| DialFailure {
             detail,
-            is_lasting: error.is_some_and(|error| is_lasting(&error)),
+            is_persistent: error.is_some_and(|error| is_persistent(&error)),
         })
     }
 
-    /// Whoever was greeted in the name of a life that has ended would go on believing in it.
-    pub(crate) fn check_life(&self, greeted: &Hello) -> Result<(), HandshakeError> {
-        match greeted.incarnation == self.hello().incarnation {
+    /// Fails if this node's incarnation has changed since it sent `sent_hello`. The peer would
+    /// otherwise keep using the old incarnation.
+    pub(crate) fn check_incarnation_unchanged(
+        &self,
+        sent_hello: &Hello,
+    ) -> Result<(), HandshakeError> {
+        match sent_hello.incarnation == self.hello().incarnation {
             true => Ok(()),
             false => Err(HandshakeError::Connection(String::from(
-                "this node has begun another life meanwhile",
+                "this node's incarnation changed during the handshake",
             ))),
         }
     }
 
-    async fn greet(
+    /// Completes the handshakes of a dialled connection and checks that it leads to `node`.
+    async fn complete_outgoing(
         self: &Arc<Self>,
         connecting: Result<quinn::Connecting, HandshakeError>,
         node: NodeId,
     ) -> Result<Arc<Connection>, HandshakeError> {
         let quic = connecting?.await?;
         let hello = self.hello();
-        let greeted = handshake::greet(&quic, &hello, &self.directory).await;
-        let checked = greeted.and_then(|peer| {
-            self.check_life(&hello)?;
+        let handshake_result = handshake::initiate(&quic, &hello, &self.directory).await;
+        let verified_peer = handshake_result.and_then(|peer| {
+            self.check_incarnation_unchanged(&hello)?;
             if peer.node == node {
                 return Ok(peer);
             }
             let (expected, found) = (node, peer.node);
-            let refusal = Refusal::OtherNode { expected, found };
+            let refusal = Refusal::UnexpectedNode { expected, found };
             Err(HandshakeError::Refused(refusal))
         });
-        match checked {
-            Ok(peer) => Ok(self.serve(peer, quic)),
+        match verified_peer {
+            Ok(peer) => Ok(self.start_serving(peer, quic)),
             Err(error) => {
                 close(&quic, CloseCode::Refused, "refused");
                 if let HandshakeError::RefusedByPeer(refusal) = &error
-                    && self.is_verdict(refusal)
+                    && self.is_eviction(refusal)
                     && handshake::is_core(&quic, node, &self.directory)
                 {
-                    self.verdict.send_replace(Some(refusal.clone()));
+                    self.eviction.send_replace(Some(refusal.clone()));
                 }
                 Err(error)
             }
         }
     }
 
-    fn is_verdict(&self, refusal: &Refusal) -> bool {
+    /// Whether `refusal` says that this node was removed or its current incarnation superseded.
+    fn is_eviction(&self, refusal: &Refusal) -> bool {
         match refusal {
             Refusal::Removed { node } => *node == self.hello().node,
-            Refusal::EndedLife { found, .. } => *found == self.hello().incarnation,
+            Refusal::StaleIncarnation { found, .. } => *found == self.hello().incarnation,
             _ => false,
         }
     }
 
-    /// From here on the other side may call.
-    pub(crate) fn serve(
+    /// Starts serving the peer's streams and returns the connection for outgoing calls.
+    pub(crate) fn start_serving(
         self: &Arc<Self>,
         peer: KnownPeer,
         quic: quinn::Connection,
     ) -> Arc<Connection> {
         let limits = &self.config.limits;
         let refusals = Arc::clone(&self.refusals);
-        let line = ConnectionContext { quic, refusals };
-        if let Some(serve) = self.locked_serve().clone() {
-            let host = Host {
-                line: line.clone(),
+        let context = ConnectionContext { quic, refusals };
+        if let Some(handler) = self.lock_handler().clone() {
+            let server = StreamServer {
+                context: context.clone(),
                 caller: Caller::Node(peer.clone()),
-                serve,
-                limit: limits.message_bytes,
-                flow_limit: limits.flow_bytes,
+                handler,
+                max_message_bytes: limits.max_message_bytes,
+                max_one_way_frame_bytes: limits.max_one_way_frame_bytes,
             };
-            self.tasks.spawn(host.run(self.tasks.clone()));
+            self.tasks.spawn(server.run(self.tasks.clone()));
         }
-        Arc::new(Connection::new(peer, line, self.tasks.clone(), limits))
+        Arc::new(Connection::new(peer, context, self.tasks.clone(), limits))
     }
 
-    pub(crate) fn adopt(&self, connection: Arc<Connection>) {
+    pub(crate) fn add_connection(&self, connection: Arc<Connection>) {
         let node = connection.peer.node;
         tracing::debug!(%node, name = %connection.peer.name, "connected");
-        self.peer(node).adopt(connection);
+        self.peer_link(node).add_connection(connection);
     }
 
     fn client_config(&self) -> quinn::ClientConfig {
         let crypto = Arc::clone(
             &self
-                .peer_config
+                .client_tls_config
                 .read()
                 .unwrap_or_else(PoisonError::into_inner),
         );
         let mut config = quinn::ClientConfig::new(crypto);
-        config.transport_config(self.config.quic_to_peers());
+        config.transport_config(self.config.outgoing_quic_config());
         config
     }
 }
 
-fn is_lasting(error: &HandshakeError) -> bool {
+/// Whether a prompt retry would probably fail in the same way.
+fn is_persistent(error: &HandshakeError) -> bool {
     match error {
         HandshakeError::Refused(refusal) | HandshakeError::RefusedByPeer(refusal) => {
-            refusal.is_lasting()
+            refusal.is_persistent()
         }
-        HandshakeError::OtherAuthority
-        | HandshakeError::NotTrusted
-        | HandshakeError::Expired
+        HandshakeError::UnknownCa
+        | HandshakeError::NotTrustedByPeer
+        | HandshakeError::CertificateExpired
         | HandshakeError::Identity(_) => true,
         HandshakeError::Connection(_) => false,
     }
@@ -437,21 +457,22 @@ fn server_config(
 ) -> Result<quinn::ServerConfig, CredentialsError> {
     let crypto = credentials.server_config(Arc::clone(&environment.time))?;
     let mut server = quinn::ServerConfig::with_crypto(crypto);
-    server.transport_config(config.quic_from_anybody());
+    server.transport_config(config.incoming_quic_config());
     Ok(server)
 }
 
-/// The reset key outlives the process: a restarted node can tell its peers at
-/// once that their connections to its former life are gone.
+/// Derives the stateless reset key from the node's private key, so that it survives restarts. A
+/// restarted node can then reset its peers' stale connections immediately.
 fn endpoint_config(environment: &Environment, credentials: &Credentials) -> EndpointConfig {
-    let key = credentials.derive(b"quorate stateless reset v1");
+    let key = credentials.derive_secret(b"quorate stateless reset v1");
     let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &key)));
     config.rng_seed(environment.quic_seed);
-    // Only values below 1,200 are refused.
-    let _ = config.max_udp_payload_size(DATAGRAM_BYTES);
+    // This fails only for sizes below 1,200 bytes.
+    let _ = config.max_udp_payload_size(MAX_DATAGRAM_BYTES);
     config
 }
 
+/// A `Link` that sends every call to one service.
 struct ServiceLink {
     transport: Transport,
     service: Service,

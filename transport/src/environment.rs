@@ -1,5 +1,5 @@
-//! What a transport takes from the world around it, so that the simulator can
-//! give it another.
+//! The transport's external dependencies: runtime, clock, DNS resolver and random seeds. The
+//! simulator substitutes deterministic ones.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use futures::future::BoxFuture;
 use quinn::Runtime;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 
-/// Turns an address as people write it into addresses to dial.
+/// Resolves a `host:port` string to socket addresses.
 pub trait Resolve: Send + Sync + fmt::Debug + 'static {
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 }
 
-/// The resolver of the machine, asked anew at every dial: a name may have moved.
+/// The operating system's resolver. Queried on every dial, because DNS records can change.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemResolver;
 
@@ -28,19 +28,19 @@ impl Resolve for SystemResolver {
 
 #[derive(Debug, Clone)]
 pub struct Environment {
-    /// Tasks and timers.
+    /// Spawns tasks and provides timers.
     pub runtime: Arc<dyn Runtime>,
-    /// Decides whether certificates are valid.
+    /// The clock against which certificate validity is checked.
     pub time: Arc<dyn TimeProvider>,
     pub resolver: Arc<dyn Resolve>,
-    /// Seeds jitter; everything secret is drawn elsewhere.
+    /// Seed for retry jitter. Never used for secrets.
     pub seed: u64,
-    /// Makes QUIC's own choices repeatable; never in production.
+    /// Makes quinn's random choices reproducible. Must be `None` in production.
     pub quic_seed: Option<[u8; 32]>,
 }
 
 impl Environment {
-    /// tokio, the machine's clock and resolver.
+    /// The production environment: tokio, the system clock and the system resolver.
     pub fn system(seed: u64) -> Self {
         Self {
             runtime: Arc::new(quinn::TokioRuntime),

@@ -1,9 +1,9 @@
-//! Three cores, and callers who keep them busy. A failure ends the bench.
+//! Shared by the commit benchmarks: starts three cores (Raft members) and runs concurrent callers
+//! that propose commands to them. Any failure panics.
 //!
-//! A module of the benches that need it, not of the library: the library is also that
-//! of the load generator, which must not build a control plane first.
+//! This module is outside the library so that the load generator builds without the control plane.
 
-// No bench uses all of it.
+// Each benchmark uses only part of this module.
 #![allow(clippy::unwrap_used, dead_code)]
 
 use std::path::Path;
@@ -23,8 +23,8 @@ use quorate_raft_store::SledEngine;
 pub(crate) type BenchCore = Core;
 
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
-/// Filters that a caller goes round in.
-const FILTERS: usize = 16;
+/// Number of topic filters that each caller cycles through.
+const FILTERS_PER_CALLER: usize = 16;
 
 pub(crate) fn node_name(id: u64) -> NodeName {
     NodeName::new(format!("core{id}@127.0.0.1")).unwrap()
@@ -45,12 +45,12 @@ fn member(id: u64) -> Member {
     }
 }
 
-/// On sled, with real syncs.
-pub(crate) async fn start_core(id: u64, folder: &Path, link: Arc<dyn Link>) -> BenchCore {
-    let engine = SledEngine::open(folder).unwrap();
-    let slot = u32::try_from(id - 1).unwrap();
+/// Starts one core that stores its data in sled, with real fsyncs.
+pub(crate) async fn start_core(id: u64, dir: &Path, link: Arc<dyn Link>) -> BenchCore {
+    let engine = SledEngine::open(dir).unwrap();
+    let election_slot = u32::try_from(id - 1).unwrap();
     let core = Core::start(
-        CoreConfig::new(NodeId::new(id), Incarnation::new(1), slot),
+        CoreConfig::new(NodeId::new(id), Incarnation::new(1), election_slot),
         Arc::new(engine),
         IoMode::Thread,
         link,
@@ -60,65 +60,75 @@ pub(crate) async fn start_core(id: u64, folder: &Path, link: Arc<dyn Link>) -> B
     core.await.unwrap()
 }
 
-/// Has the others take part, who are started and reachable.
-pub(crate) async fn form(first: &BenchCore) {
-    let all = NODES.map(NodeId::new).into_iter().collect();
-    first.form(all).await.unwrap();
-    let form = Command::Form {
+/// Forms the cluster through `first`. The other cores must be running and reachable.
+pub(crate) async fn form_cluster(first: &BenchCore) {
+    let voters = NODES.map(NodeId::new).into_iter().collect();
+    first.form(voters).await.unwrap();
+    let command = Command::Form {
         id: ClusterId::new(1),
         name: ClusterName::new("bench").unwrap(),
         founders: NODES.map(member).to_vec(),
     };
-    first.propose(form).await.unwrap();
+    first.propose(command).await.unwrap();
 }
 
-/// All in this process, over links in memory.
-pub(crate) async fn start_cores(folder: &Path) -> Vec<BenchCore> {
+/// Starts a three-core cluster in this process, connected by an in-memory network.
+pub(crate) async fn start_cores(dir: &Path) -> Vec<BenchCore> {
     let network = MemoryNetwork::default();
     let mut cores = Vec::new();
     for id in NODES {
         let link = network.link(NodeId::new(id));
-        let core = start_core(id, &folder.join(id.to_string()), link).await;
+        let core = start_core(id, &dir.join(id.to_string()), link).await;
         core.attach_to(&network);
         cores.push(core);
     }
-    form(&cores[0]).await;
+    form_cluster(&cores[0]).await;
     cores
 }
 
-/// Subscribes and unsubscribes in turn, so that every operation changes the
-/// state and the state stays of one size.
-pub(crate) fn operation(caller: usize, number: usize) -> Command {
-    let place = number / 2 % FILTERS;
-    let filter = format!("site/{caller:04}/line/{place:02}/machine/temperature");
+/// Returns a caller's command number `index`. Commands alternate between adding and removing a
+/// route, so each one changes the state but the state does not grow.
+pub(crate) fn operation(caller: usize, index: usize) -> Command {
+    let filter_index = index / 2 % FILTERS_PER_CALLER;
+    let filter = format!("site/{caller:04}/line/{filter_index:02}/machine/temperature");
     let filter = TopicFilter::new(filter).unwrap();
-    if number.is_multiple_of(2) {
+    if index.is_multiple_of(2) {
         Command::AddRoute { filter }
     } else {
         Command::RemoveRoute { filter }
     }
 }
 
-async fn call(core: BenchCore, caller: usize, operations: usize) {
-    for number in 0..operations {
-        let committed = core.propose(operation(caller, number)).await.unwrap();
+async fn run_caller(core: BenchCore, caller: usize, operations: usize) {
+    for index in 0..operations {
+        let committed = core.propose(operation(caller, index)).await.unwrap();
         assert_eq!(committed.reply, Reply::Done);
     }
 }
 
-/// `operations` by that many callers, spread over the cores.
+/// Runs `operations` commands in total from `callers` concurrent tasks, spread over the cores.
 pub(crate) async fn run_callers(cores: &[BenchCore], callers: usize, operations: usize) {
-    let shares = (0..).zip(cores);
-    join_all(shares.map(|(place, core)| run_share(core, place, callers, operations))).await;
+    let indexed_cores = (0..).zip(cores);
+    join_all(
+        indexed_cores
+            .map(|(core_index, core)| run_core_callers(core, core_index, callers, operations)),
+    )
+    .await;
 }
 
-/// What of it falls to the core at one place of three.
-pub(crate) async fn run_share(core: &BenchCore, place: usize, callers: usize, operations: usize) {
-    let tasks: Vec<_> = (place..callers)
+/// Runs the callers assigned to one core: every third caller, starting at `core_index`.
+pub(crate) async fn run_core_callers(
+    core: &BenchCore,
+    core_index: usize,
+    callers: usize,
+    operations: usize,
+) {
+    let tasks: Vec<_> = (core_index..callers)
         .step_by(NODES.len())
         .map(|caller| {
-            let share = operations / callers + usize::from(caller < operations % callers);
-            tokio::spawn(call(core.clone(), caller, share))
+            let caller_operations =
+                operations / callers + usize::from(caller < operations % callers);
+            tokio::spawn(run_caller(core.clone(), caller, caller_operations))
         })
         .collect();
     for task in tasks {

@@ -6,7 +6,7 @@ use clap::Parser;
 use quorate_benches::compare::cli::Cli;
 
 fn main() -> anyhow::Result<()> {
-    let text = Cli::parse().run()?;
-    std::io::stdout().lock().write_all(text.as_bytes())?;
+    let output = Cli::parse().run()?;
+    std::io::stdout().lock().write_all(output.as_bytes())?;
     Ok(())
 }

@@ -1,6 +1,9 @@
+//! The brokers that `quorate-compare` supports, with the configuration file and command line for
+//! each.
+
 use std::path::{Path, PathBuf};
 
-/// A broker that can be started here, and how.
+/// A broker to benchmark, and the path of its executable.
 #[derive(Clone, Debug)]
 pub(super) enum Broker {
     Mosquitto {
@@ -11,21 +14,21 @@ pub(super) enum Broker {
     },
     Quorate {
         program: PathBuf,
-        /// `{port}`, `{port5}` and `{folder}` are filled in.
+        /// Configuration template; `{port}`, `{port5}` and `{folder}` are substituted.
         configuration: String,
-        /// `{config}` and `{folder}` are filled in.
+        /// Argument templates; `{config}` and `{folder}` are substituted.
         arguments: Vec<String>,
     },
 }
 
-/// Where a broker is to listen; some know one version of the protocol a port.
+/// The ports a broker should listen on. rumqttd needs a separate port for each MQTT version.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ports {
     pub(super) mqtt_3: u16,
     pub(super) mqtt_5: u16,
 }
 
-/// rumqttd tells the format by the ending; mosquitto does not care.
+/// rumqttd infers the format from the extension; mosquitto ignores it.
 const CONFIG_FILE: &str = "broker.toml";
 
 impl Broker {
@@ -45,27 +48,28 @@ impl Broker {
         }
     }
 
-    pub(super) fn config_file(folder: &Path) -> PathBuf {
-        folder.join(CONFIG_FILE)
+    pub(super) fn config_file(dir: &Path) -> PathBuf {
+        dir.join(CONFIG_FILE)
     }
 
-    pub(super) fn arguments(&self, folder: &Path) -> Vec<String> {
-        let config = Self::config_file(folder).display().to_string();
+    pub(super) fn arguments(&self, dir: &Path) -> Vec<String> {
+        let config = Self::config_file(dir).display().to_string();
         match self {
             Self::Mosquitto { .. } => vec!["-c".to_owned(), config],
             Self::Rumqttd { .. } => vec!["--config".to_owned(), config],
             Self::Quorate { arguments, .. } => {
-                let fill = |text: &String| {
-                    let folder = folder.display().to_string();
-                    text.replace("{config}", &config)
-                        .replace("{folder}", &folder)
+                let substitute = |template: &String| {
+                    let dir = dir.display().to_string();
+                    template
+                        .replace("{config}", &config)
+                        .replace("{folder}", &dir)
                 };
-                arguments.iter().map(fill).collect()
+                arguments.iter().map(substitute).collect()
             }
         }
     }
 
-    /// The port for that version of the protocol.
+    /// Returns the port on which this broker accepts the given MQTT version.
     pub(super) const fn port(&self, ports: Ports, is_version_5: bool) -> u16 {
         match self {
             Self::Rumqttd { .. } if is_version_5 => ports.mqtt_5,
@@ -73,11 +77,13 @@ impl Broker {
         }
     }
 
-    /// All that is set; the rest is as the makers ship it.
-    pub(super) fn configuration(&self, ports: Ports, folder: &Path) -> String {
+    /// Returns the contents of the configuration file. All other settings keep the broker's
+    /// defaults.
+    pub(super) fn configuration(&self, ports: Ports, dir: &Path) -> String {
         let Ports { mqtt_3, mqtt_5 } = ports;
         match self {
-            // As root it would change to a user who may not exist here.
+            // `user root`: when started as root, mosquitto would otherwise switch to a user that
+            // may not exist.
             Self::Mosquitto { .. } => format!(
                 "listener {mqtt_3} 127.0.0.1\n\
                  allow_anonymous true\n\
@@ -91,13 +97,13 @@ impl Broker {
             Self::Quorate { configuration, .. } => configuration
                 .replace("{port5}", &mqtt_5.to_string())
                 .replace("{port}", &mqtt_3.to_string())
-                .replace("{folder}", &folder.display().to_string()),
+                .replace("{folder}", &dir.display().to_string()),
         }
     }
 }
 
-/// The sample that comes with it, but for its ports, its bound of connections, and the
-/// 20 KB that a payload may have; without what listens beside MQTT over TCP.
+/// Based on rumqttd's sample configuration, with different ports, connection limit and payload
+/// limit (20 KB in the sample), and with only the MQTT-over-TCP listeners.
 fn rumqttd_configuration(mqtt_3: u16, mqtt_5: u16) -> String {
     let listener = |version: &str, port: u16| {
         format!(
@@ -136,23 +142,20 @@ mod tests {
     };
 
     #[test]
-    fn placeholders_are_filled_in() {
+    fn placeholders_are_substituted() {
         let broker = Broker::Quorate {
             program: "quorate".into(),
             configuration: "listen {port} and {port5} in {folder}".to_owned(),
             arguments: vec!["--config".to_owned(), "{config}".to_owned()],
         };
-        let folder = Path::new("somewhere");
-        let text = broker.configuration(PORTS, folder);
-        assert_eq!(text, "listen 1001 and 1002 in somewhere");
-        assert_eq!(
-            broker.arguments(folder),
-            ["--config", "somewhere/broker.toml"]
-        );
+        let dir = Path::new("somewhere");
+        let config = broker.configuration(PORTS, dir);
+        assert_eq!(config, "listen 1001 and 1002 in somewhere");
+        assert_eq!(broker.arguments(dir), ["--config", "somewhere/broker.toml"]);
     }
 
     #[test]
-    fn version_5_has_a_port_of_its_own_where_it_needs_one() {
+    fn only_rumqttd_uses_separate_mqtt_5_port() {
         let mosquitto = Broker::Mosquitto {
             program: "m".into(),
         };

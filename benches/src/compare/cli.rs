@@ -1,3 +1,6 @@
+//! Command line and main loop of `quorate-compare`: runs every scenario against every broker and
+//! writes the results.
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -5,48 +8,48 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::bench::run_undisturbed;
 use super::broker::{Broker, Ports};
 use super::comparison::{Comparison, Row};
-use super::scenario::{Scenario, USUAL};
+use super::sample::run_with_retries;
+use super::scenario::{DEFAULT_SCENARIOS, Scenario};
 use super::{plot, table};
-use crate::load::descriptors::make_room_for;
+use crate::load::fd_limit::raise_fd_limit;
 
-/// What brokers and generator inherit; enough for every usual scenario.
-const CONNECTIONS: usize = 16_000;
-const GENERATOR: &str = "quorate-bench";
+/// Connections to raise the open file limit for; enough for all default scenarios. The brokers and
+/// the generator inherit the limit.
+const MAX_CONNECTIONS: usize = 16_000;
+const GENERATOR_BINARY: &str = "quorate-bench";
 
-/// Puts the same loads on several brokers, in turn and in one run, and compares what
-/// they take.
+/// Run the same load scenarios against several MQTT brokers and compare their resource usage
 ///
-/// Every run starts the broker anew, alone on one core, with the generator on another.
-/// The first broker is the measure: mosquitto, unless it is left out. Writes
+/// Each run starts a fresh broker pinned to one CPU, with the load generator on another. Results
+/// are relative to the first broker, which is mosquitto unless it is excluded. Writes
 /// comparison.md, comparison.svg and comparison.json.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-compare", version)]
 pub struct Cli {
-    /// mosquitto's program, if it is not in PATH (Debian: apt-get install mosquitto)
+    /// Path to mosquitto, if it is not in PATH (Debian: apt-get install mosquitto)
     #[arg(long, value_name = "PROGRAM")]
     mosquitto: Option<PathBuf>,
 
-    /// Leave mosquitto out
+    /// Exclude mosquitto from the comparison
     #[arg(long, conflicts_with = "mosquitto")]
     no_mosquitto: bool,
 
-    /// rumqttd's program (cargo install rumqttd --root DIR, then DIR/bin/rumqttd); what
-    /// version 0.20 locks no longer builds, so without --locked
+    /// Path to rumqttd (cargo install rumqttd --root DIR, then DIR/bin/rumqttd; omit --locked,
+    /// because version 0.20 no longer builds with it)
     #[arg(long, value_name = "PROGRAM")]
     rumqttd: Option<PathBuf>,
 
-    /// Quorate's program
+    /// Path to the quorate binary
     #[arg(long, value_name = "PROGRAM", requires = "quorate_config")]
     quorate: Option<PathBuf>,
 
-    /// Its configuration, in which {port} and {folder} are filled in
+    /// Quorate configuration template; {port} and {folder} are substituted
     #[arg(long, value_name = "FILE")]
     quorate_config: Option<PathBuf>,
 
-    /// Its arguments, in which {config} and {folder} are filled in
+    /// Arguments for quorate; {config} and {folder} are substituted
     #[arg(
         long,
         value_name = "LINE",
@@ -54,59 +57,63 @@ pub struct Cli {
     )]
     quorate_arguments: String,
 
-    /// A scenario with its options, as for quorate-bench; may be given again
-    /// [default: the usual ones, see --list]
+    /// A quorate-bench scenario with its options; may be repeated [default: see --list]
     #[arg(long = "scenario", value_name = "LINE")]
     scenarios: Vec<String>,
 
-    /// Runs of each scenario on each broker
+    /// Number of runs per scenario and broker
     #[arg(long, default_value_t = 5)]
     rounds: usize,
 
-    /// How often to repeat a run from which the machine's host took more than 5 percent of
-    /// the time of both cores; of them all, that with the least taken away counts
+    /// Maximum retries of a run in which the hypervisor stole more than 5% of the CPU time; the run
+    /// with the least steal is used
     #[arg(long, default_value_t = 2, value_name = "COUNT")]
     repeats: usize,
 
-    /// The broker's core
-    #[arg(long, default_value_t = 0, value_name = "CORE")]
-    broker_core: usize,
+    /// CPU to pin the broker to
+    #[arg(long, alias = "broker-core", default_value_t = 0, value_name = "CPU")]
+    broker_cpu: usize,
 
-    /// The generator's core
-    #[arg(long, default_value_t = 1, value_name = "CORE")]
-    generator_core: usize,
+    /// CPU to pin the load generator to
+    #[arg(
+        long,
+        alias = "generator-core",
+        default_value_t = 1,
+        value_name = "CPU"
+    )]
+    generator_cpu: usize,
 
-    /// The generator, if it does not lie beside this program
+    /// Path to quorate-bench [default: next to this program]
     #[arg(long, value_name = "PROGRAM")]
     generator: Option<PathBuf>,
 
-    /// Where to write what was found
-    #[arg(long, default_value = "comparison", value_name = "FOLDER")]
+    /// Directory to write the results to
+    #[arg(long, default_value = "comparison", value_name = "DIR")]
     out: PathBuf,
 
-    /// Print the usual scenarios and what is set in each broker, and run nothing
+    /// Print the default scenarios and each broker's configuration, then exit
     #[arg(long)]
     list: bool,
 }
 
 impl Cli {
-    /// Returns what is to be printed.
+    /// Runs the comparison and returns the text to print on stdout.
     pub fn run(&self) -> Result<String> {
         let brokers = self.brokers()?;
         if self.list {
-            return Ok(list(&brokers));
+            return Ok(list_settings(&brokers));
         }
-        ensure!(self.rounds > 0, "--rounds is at least 1");
+        ensure!(self.rounds > 0, "--rounds must be at least 1");
         let lines: Vec<&str> = match self.scenarios.is_empty() {
-            true => USUAL.to_vec(),
+            true => DEFAULT_SCENARIOS.to_vec(),
             false => self.scenarios.iter().map(String::as_str).collect(),
         };
         let scenarios = lines.into_iter().map(Scenario::parse);
         let scenarios: Vec<_> = scenarios.collect::<Result<_>>()?;
-        // Less is enough for most of them, so the scenario may say it.
-        let _ = make_room_for(CONNECTIONS);
+        // Most scenarios work with a lower limit, and one that does not reports the error itself.
+        let _ = raise_fd_limit(MAX_CONNECTIONS);
         let comparison = self.compare(&brokers, scenarios)?;
-        self.write(&comparison)
+        self.write_results(&comparison)
     }
 
     fn brokers(&self) -> Result<Vec<Broker>> {
@@ -116,7 +123,7 @@ impl Cli {
                 Some(program) => program.clone(),
                 None => find_in_path("mosquitto").context(
                     "mosquitto is not in PATH: install it (Debian: apt-get install mosquitto), \
-                     name it with --mosquitto, or leave it out with --no-mosquitto",
+                     give its path with --mosquitto, or exclude it with --no-mosquitto",
                 )?,
             };
             brokers.push(Broker::Mosquitto { program });
@@ -134,27 +141,31 @@ impl Cli {
                 arguments: arguments.map(str::to_owned).collect(),
             });
         }
-        ensure!(!brokers.is_empty(), "there is no broker to run");
+        ensure!(
+            !brokers.is_empty(),
+            "no broker selected: pass --rumqttd or --quorate"
+        );
         Ok(brokers)
     }
 
-    fn generator(&self) -> Result<PathBuf> {
+    fn generator_path(&self) -> Result<PathBuf> {
         if let Some(program) = self.generator.clone() {
             return Ok(program);
         }
-        let own = std::env::current_exe().context("cannot find this program")?;
-        let program = own.with_file_name(GENERATOR);
+        let current_exe =
+            std::env::current_exe().context("cannot determine the path of this program")?;
+        let program = current_exe.with_file_name(GENERATOR_BINARY);
         ensure!(
             program.exists(),
-            "{} is not there: build it with `cargo build --profile dist -p quorate-benches --bins`",
+            "{} not found: build it with `cargo build --profile dist -p quorate-benches --bins`",
             program.display()
         );
         Ok(program)
     }
 
     fn compare(&self, brokers: &[Broker], scenarios: Vec<Scenario>) -> Result<Comparison> {
-        let generator = self.generator()?;
-        let cores = [self.broker_core, self.generator_core];
+        let generator = self.generator_path()?;
+        let cpus = [self.broker_cpu, self.generator_cpu];
         let runs = scenarios.len() * self.rounds * brokers.len();
         let bar = ProgressBar::new(runs as u64);
         if let Ok(style) = ProgressStyle::with_template("[{bar:30}] {pos}/{len} {msg}") {
@@ -162,18 +173,18 @@ impl Cli {
         }
         let mut rows = Vec::new();
         for scenario in scenarios {
-            let mut cells = vec![Vec::new(); brokers.len()];
-            // In turn, so that what else the machine does hits all of them.
+            let mut samples = vec![Vec::new(); brokers.len()];
+            // Alternate between the brokers, so that background load affects all of them.
             for _ in 0..self.rounds {
-                for (place, broker) in brokers.iter().enumerate() {
+                for (broker_index, broker) in brokers.iter().enumerate() {
                     bar.set_message(format!("{}: {}", broker.name(), scenario.name()));
                     let sample =
-                        run_undisturbed(self.repeats, &generator, broker, &scenario, cores)?;
-                    cells[place].push(sample);
+                        run_with_retries(self.repeats, &generator, broker, &scenario, cpus)?;
+                    samples[broker_index].push(sample);
                     bar.inc(1);
                 }
             }
-            rows.push(Row { scenario, cells });
+            rows.push(Row { scenario, samples });
         }
         bar.finish_and_clear();
         Ok(Comparison {
@@ -182,10 +193,11 @@ impl Cli {
         })
     }
 
-    fn write(&self, comparison: &Comparison) -> Result<String> {
-        let folder = &self.out;
-        fs::create_dir_all(folder)
-            .with_context(|| format!("cannot make the folder {}", folder.display()))?;
+    /// Writes the three result files and returns the Markdown table.
+    fn write_results(&self, comparison: &Comparison) -> Result<String> {
+        let dir = &self.out;
+        fs::create_dir_all(dir)
+            .with_context(|| format!("cannot create directory {}", dir.display()))?;
         let markdown = table::to_markdown(comparison);
         let files = [
             ("comparison.md", markdown.clone()),
@@ -193,22 +205,22 @@ impl Cli {
             ("comparison.json", format!("{:#}\n", comparison.to_json())),
         ];
         for (name, text) in files {
-            let file = folder.join(name);
+            let file = dir.join(name);
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
         }
         Ok(markdown)
     }
 }
 
-fn list(brokers: &[Broker]) -> String {
+fn list_settings(brokers: &[Broker]) -> String {
     let ports = Ports {
         mqtt_3: 1883,
         mqtt_5: 1884,
     };
-    let mut text = format!("The usual scenarios:\n  {}\n", USUAL.join("\n  "));
+    let mut text = format!("Default scenarios:\n  {}\n", DEFAULT_SCENARIOS.join("\n  "));
     for broker in brokers {
         let configuration = broker.configuration(ports, Path::new("{folder}"));
-        text += &format!("\n{}, all that is set:\n", broker.name());
+        text += &format!("\n{} configuration:\n", broker.name());
         for line in configuration.lines() {
             text += &format!("  {line}\n");
         }
@@ -218,8 +230,8 @@ fn list(brokers: &[Broker]) -> String {
 
 fn find_in_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    // Debian keeps servers where users' PATH does not lead.
-    let folders = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
-    let mut programs = folders.map(|folder| folder.join(name));
-    programs.find(|program| program.is_file())
+    // Debian installs mosquitto in /usr/sbin, which is not in a normal user's PATH.
+    let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
+    let mut candidates = dirs.map(|dir| dir.join(name));
+    candidates.find(|program| program.is_file())
 }

@@ -1,13 +1,16 @@
+//! The collected results of `quorate-compare`: all samples by scenario and broker, with summaries
+//! relative to the first broker.
+
 use serde_json::{Value, json};
 
-use super::bench::Sample;
+use super::sample::Sample;
 use super::scenario::Scenario;
-use super::spread::Spread;
+use super::summary::Summary;
 
-/// All runs: for each scenario one row, in it one cell a broker.
+/// The results of all runs, with one row per scenario.
 #[derive(Clone, Debug)]
 pub(super) struct Comparison {
-    /// Names of the brokers; the others are measured by the first.
+    /// Broker names. The first broker is the baseline for the others.
     pub(super) brokers: Vec<&'static str>,
     pub(super) rows: Vec<Row>,
 }
@@ -15,29 +18,31 @@ pub(super) struct Comparison {
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) scenario: Scenario,
-    /// By broker.
-    pub(super) cells: Vec<Vec<Sample>>,
+    /// The samples of each broker, in the order of `Comparison::brokers`.
+    pub(super) samples: Vec<Vec<Sample>>,
 }
 
 impl Row {
-    /// What a broker took; None if it never got through.
-    pub(super) fn spread(&self, broker: usize) -> Option<Spread> {
-        let key = self.scenario.figure.key;
-        let figures = self.cells[broker].iter().filter_map(|it| it.figure(key));
-        let figures: Vec<f64> = figures.collect();
-        Spread::of(&figures)
+    /// Summarises the scenario's metric over a broker's runs. `None` if no run reported the metric.
+    pub(super) fn summary(&self, broker: usize) -> Option<Summary> {
+        let key = self.scenario.metric.key;
+        let values = self.samples[broker]
+            .iter()
+            .filter_map(|sample| sample.metric(key));
+        let values: Vec<f64> = values.collect();
+        Summary::from_values(&values)
     }
 
-    /// The same as a fraction of what the first broker took.
-    pub(super) fn relative(&self, broker: usize) -> Option<Spread> {
-        let unit = self.spread(0)?.median;
-        let spread = self.spread(broker)?;
-        (unit > 0.0).then(|| spread.relative_to(unit))
+    /// Summarises a broker's runs as fractions of the first broker's median.
+    pub(super) fn relative_summary(&self, broker: usize) -> Option<Summary> {
+        let baseline = self.summary(0)?.median;
+        let summary = self.summary(broker)?;
+        (baseline > 0.0).then(|| summary.relative_to(baseline))
     }
 
-    /// Each problem of a broker's runs once.
+    /// Returns the distinct problems reported by a broker's runs.
     pub(super) fn problems(&self, broker: usize) -> Vec<String> {
-        let mut problems: Vec<_> = self.cells[broker]
+        let mut problems: Vec<_> = self.samples[broker]
             .iter()
             .flat_map(Sample::problems)
             .collect();
@@ -48,22 +53,24 @@ impl Row {
 }
 
 impl Comparison {
-    /// All runs that count.
+    /// Iterates over the samples of all scenarios and brokers.
     pub(super) fn samples(&self) -> impl Iterator<Item = &Sample> {
-        self.rows.iter().flat_map(|row| row.cells.iter().flatten())
+        self.rows
+            .iter()
+            .flat_map(|row| row.samples.iter().flatten())
     }
 
     pub(super) fn to_json(&self) -> Value {
         let rows = self.rows.iter().map(|row| {
-            let cells = self.brokers.iter().zip(&row.cells);
-            let cells = cells.map(|(broker, samples)| {
+            let runs = self.brokers.iter().zip(&row.samples);
+            let runs = runs.map(|(broker, samples)| {
                 let samples: Vec<_> = samples.iter().map(Sample::to_json).collect();
                 ((*broker).to_owned(), json!(samples))
             });
             json!({
                 "scenario": row.scenario.name(),
-                "figure": row.scenario.figure.key,
-                "runs": cells.collect::<serde_json::Map<_, _>>(),
+                "figure": row.scenario.metric.key,
+                "runs": runs.collect::<serde_json::Map<_, _>>(),
             })
         });
         json!({ "brokers": self.brokers, "rows": rows.collect::<Vec<_>>() })
@@ -76,27 +83,27 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// Two brokers, the second twice as fast, and once with a problem.
+    /// One scenario on two brokers. The second uses half the CPU time and reports a problem.
     pub(in super::super) fn example() -> Comparison {
-        let samples = |figures: [f64; 3], problem: &str| {
-            let sample = |figure: f64| {
+        let samples = |values: [f64; 3], problem: &str| {
+            let sample = |value: f64| {
                 let problems: Vec<_> = Some(problem)
-                    .filter(|it| !it.is_empty())
+                    .filter(|problem| !problem.is_empty())
                     .into_iter()
                     .collect();
                 let report = json!({
-                    "broker_cpu_s_per_million": figure,
+                    "broker_cpu_s_per_million": value,
                     "problems": problems,
                 });
-                Sample::of(report, figure / 500.0)
+                Sample::new(report, value / 500.0)
             };
-            figures.map(sample).to_vec()
+            values.map(sample).to_vec()
         };
         Comparison {
             brokers: vec!["mosquitto", "quorate"],
             rows: vec![Row {
                 scenario: Scenario::parse("fan-in --qos 0").unwrap(),
-                cells: vec![
+                samples: vec![
                     samples([4.0, 2.0, 8.0], ""),
                     samples([1.0, 2.0, 3.0], "lost: 2"),
                 ],
@@ -105,11 +112,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_first_is_the_measure() {
+    fn summaries_are_relative_to_first_broker() {
         let row = &example().rows[0];
-        assert_eq!(row.relative(0).map(|it| it.median), Some(1.0));
-        let expected = Spread::of(&[0.25, 0.5, 0.75]);
-        assert_eq!(row.relative(1), expected);
+        assert_eq!(
+            row.relative_summary(0).map(|summary| summary.median),
+            Some(1.0)
+        );
+        let expected = Summary::from_values(&[0.25, 0.5, 0.75]);
+        assert_eq!(row.relative_summary(1), expected);
         assert_eq!(row.problems(1), ["lost: 2"]);
     }
 

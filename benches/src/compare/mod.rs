@@ -1,20 +1,26 @@
-//! The same loads on several brokers in one run, so that the machine is the same.
+//! `quorate-compare`: runs the same load scenarios against several MQTT brokers. The runs are
+//! interleaved on one machine, so that background noise affects all brokers alike.
 //!
 //! ```text
-//! for each scenario, five times: for each broker in turn
-//!     Running (broker on core 0) <-- quorate-bench --json (core 1) --> Sample
-//!     (again, if the machine's host took much of the time away)
-//! samples --> Comparison --> table, plot, raw JSON
+//! for each scenario, round and broker:
+//!     BrokerProcess (CPU 0) <-- quorate-bench --json (CPU 1) --> Sample
+//!     (retried if the hypervisor stole too much CPU time)
+//! samples --> Comparison --> Markdown table, SVG plot, raw JSON
 //! ```
+//!
+//! - `cli`, `scenario`: options, the main loop, and the metric compared for each scenario.
+//! - `broker`, `broker_process`, `pinning`: configure a broker and start it on one CPU.
+//! - `sample`, `steal_time`: run the load generator once and detect disturbed runs.
+//! - `comparison`, `summary`, `table`, `plot`: aggregate and render the results.
 
-mod bench;
 mod broker;
+mod broker_process;
 pub mod cli;
 mod comparison;
 mod pinning;
 mod plot;
-mod running;
+mod sample;
 mod scenario;
-mod spread;
-mod stolen;
+mod steal_time;
+mod summary;
 mod table;

@@ -1,19 +1,22 @@
+//! CPU pinning for child processes, so that the broker and the load generator do not compete for a
+//! CPU.
+
 use anyhow::{Context, Result};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// Calls `spawn` with this thread on one core alone, which what it spawns inherits, and
-/// moves back. So the new process never runs anywhere else, not even at first.
-pub(super) fn on_core<T>(core: usize, spawn: impl FnOnce() -> T) -> Result<T> {
-    let before = sched_getaffinity(None).context("cannot ask for the allowed cores")?;
-    let mut one = CpuSet::new();
-    if core < CpuSet::MAX_CPU {
-        one.set(core);
+/// Pins this thread to `cpu`, calls `spawn`, and restores the thread's affinity. A process spawned
+/// meanwhile inherits the affinity, so it is pinned from its first instruction.
+pub(super) fn with_cpu_affinity<T>(cpu: usize, spawn: impl FnOnce() -> T) -> Result<T> {
+    let original = sched_getaffinity(None).context("cannot read the CPU affinity")?;
+    let mut single_cpu = CpuSet::new();
+    if cpu < CpuSet::MAX_CPU {
+        single_cpu.set(cpu);
     }
-    sched_setaffinity(None, &one)
-        .with_context(|| format!("cannot run on core {core}: is there one?"))?;
-    let spawned = spawn();
-    sched_setaffinity(None, &before).context("cannot return to all cores")?;
-    Ok(spawned)
+    sched_setaffinity(None, &single_cpu)
+        .with_context(|| format!("cannot pin to CPU {cpu}: check that it exists"))?;
+    let result = spawn();
+    sched_setaffinity(None, &original).context("cannot restore the CPU affinity")?;
+    Ok(result)
 }
 
 #[cfg(test)]
@@ -23,13 +26,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_one_core_and_back() {
+    fn pins_to_one_cpu_and_restores_affinity() {
         let allowed = sched_getaffinity(None).unwrap();
-        let core = (0..CpuSet::MAX_CPU).find(|core| allowed.is_set(*core));
-        let core = core.unwrap();
-        let inside = on_core(core, || sched_getaffinity(None).unwrap()).unwrap();
-        assert_eq!((inside.count(), inside.is_set(core)), (1, true));
+        let cpu = (0..CpuSet::MAX_CPU).find(|cpu| allowed.is_set(*cpu));
+        let cpu = cpu.unwrap();
+        let pinned = with_cpu_affinity(cpu, || sched_getaffinity(None).unwrap()).unwrap();
+        assert_eq!((pinned.count(), pinned.is_set(cpu)), (1, true));
         assert_eq!(sched_getaffinity(None).unwrap(), allowed);
-        assert!(on_core(CpuSet::MAX_CPU, || ()).is_err());
+        assert!(with_cpu_affinity(CpuSet::MAX_CPU, || ()).is_err());
     }
 }

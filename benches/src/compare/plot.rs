@@ -1,39 +1,42 @@
+//! Renders a broker comparison as an SVG bar chart with a logarithmic axis. All lengths are in
+//! pixels.
+
 use std::fmt::Write as _;
 
 use super::comparison::{Comparison, Row};
-use super::spread::Spread;
-use super::table::short;
+use super::summary::Summary;
+use super::table::format_compact;
 
-/// Of one letter of a scenario's name, about.
-const LETTER: f64 = 6.0;
-const WIDTH: f64 = 460.0;
-const RIGHT: f64 = 90.0;
-const BAR: f64 = 12.0;
-const GAP: f64 = 14.0;
-const TOP: f64 = 34.0;
-const FOOT: f64 = 22.0;
+/// Approximate width of one character of a scenario label.
+const CHAR_WIDTH: f64 = 6.0;
+const PLOT_WIDTH: f64 = 460.0;
+const RIGHT_MARGIN: f64 = 90.0;
+const BAR_HEIGHT: f64 = 12.0;
+const GROUP_GAP: f64 = 14.0;
+const TOP_MARGIN: f64 = 34.0;
+const BOTTOM_MARGIN: f64 = 22.0;
 const COLORS: [&str; 4] = ["#9a9a9a", "#d9822b", "#2b7fd9", "#3f9b57"];
 
-/// A bar for each broker in each scenario, up to what it took beside the first; a thin
-/// line over it spans all runs. The axis is logarithmic: one broker may take a hundredth
-/// of another in one scenario, and a hundred times as much in the next.
+/// Draws one bar per scenario and broker. The bar ends at the median relative to the first broker,
+/// and a thin line spans the minimum to the maximum. The axis is logarithmic because the ratios can
+/// range from 0.01 to 100.
 pub(super) fn to_svg(comparison: &Comparison) -> String {
-    let brokers = comparison.brokers.len();
-    let group = brokers as f64 * BAR + GAP;
-    let height = TOP + group * comparison.rows.len() as f64 + GAP;
-    let axis = Axis::of(comparison);
+    let broker_count = comparison.brokers.len();
+    let group_height = broker_count as f64 * BAR_HEIGHT + GROUP_GAP;
+    let height = TOP_MARGIN + group_height * comparison.rows.len() as f64 + GROUP_GAP;
+    let axis = Axis::for_comparison(comparison);
     let left = axis.left;
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{}\" height=\"{}\" \
          font-family=\"sans-serif\" font-size=\"11\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n",
-        left + WIDTH + RIGHT,
-        height + FOOT
+        left + PLOT_WIDTH + RIGHT_MARGIN,
+        height + BOTTOM_MARGIN
     );
-    for (place, broker) in comparison.brokers.iter().enumerate() {
-        let x = left + 110.0 * place as f64;
-        let color = color(place);
-        // Writing to a string does not fail.
+    for (broker_index, broker) in comparison.brokers.iter().enumerate() {
+        let x = left + 110.0 * broker_index as f64;
+        let color = color(broker_index);
+        // Writing to a `String` cannot fail.
         let _ = writeln!(
             svg,
             "<rect x=\"{x}\" y=\"10\" width=\"10\" height=\"10\" fill=\"{color}\"/>\
@@ -41,106 +44,108 @@ pub(super) fn to_svg(comparison: &Comparison) -> String {
             x + 14.0
         );
     }
-    for (number, row) in comparison.rows.iter().enumerate() {
-        let y = TOP + group * number as f64;
-        let middle = y + brokers as f64 * BAR / 2.0 + 4.0;
+    for (row_index, row) in comparison.rows.iter().enumerate() {
+        let y = TOP_MARGIN + group_height * row_index as f64;
+        let label_y = y + broker_count as f64 * BAR_HEIGHT / 2.0 + 4.0;
         let name = row.scenario.name();
         let _ = writeln!(
             svg,
-            "<text x=\"{}\" y=\"{middle}\" text-anchor=\"end\">{name}</text>",
+            "<text x=\"{}\" y=\"{label_y}\" text-anchor=\"end\">{name}</text>",
             left - 8.0
         );
-        for place in 0..brokers {
-            svg += &bar(row, place, y + BAR * place as f64, axis);
+        for broker_index in 0..broker_count {
+            svg += &render_bar(
+                row,
+                broker_index,
+                y + BAR_HEIGHT * broker_index as f64,
+                axis,
+            );
         }
     }
-    svg += &axis.lines(height);
+    svg += &axis.grid_lines(height);
     svg += "</svg>\n";
     svg
 }
 
-fn bar(row: &Row, place: usize, y: f64, axis: Axis) -> String {
+fn render_bar(row: &Row, broker_index: usize, y: f64, axis: Axis) -> String {
     let left = axis.left;
-    let Some(Spread {
-        median,
-        least,
-        most,
-    }) = row.relative(place)
-    else {
+    let Some(Summary { median, min, max }) = row.relative_summary(broker_index) else {
         let x = left + 4.0;
         return format!("<text x=\"{x}\" y=\"{}\">none</text>\n", y + 10.0);
     };
-    let end = axis.x(most.max(median));
+    let line_end = axis.x(max.max(median));
     format!(
         "<rect x=\"{left}\" y=\"{y}\" width=\"{:.1}\" height=\"{}\" fill=\"{}\"/>\
          <line x1=\"{:.1}\" y1=\"{mid}\" x2=\"{:.1}\" y2=\"{mid}\" stroke=\"#222\"/>\
          <text x=\"{:.1}\" y=\"{}\">{}</text>\n",
         axis.x(median) - left,
-        BAR - 2.0,
-        color(place),
-        axis.x(least),
-        axis.x(most),
-        end + 4.0,
+        BAR_HEIGHT - 2.0,
+        color(broker_index),
+        axis.x(min),
+        axis.x(max),
+        line_end + 4.0,
         y + 9.0,
-        short(median),
-        mid = y + BAR / 2.0 - 1.0,
+        format_compact(median),
+        mid = y + BAR_HEIGHT / 2.0 - 1.0,
     )
 }
 
-fn color(place: usize) -> &'static str {
-    COLORS[place % COLORS.len()]
+fn color(broker_index: usize) -> &'static str {
+    COLORS[broker_index % COLORS.len()]
 }
 
-/// Room for the longest name.
-fn left(comparison: &Comparison) -> f64 {
-    let names = comparison.rows.iter().map(|row| row.scenario.name().len());
-    LETTER * names.max().unwrap_or_default() as f64 + 16.0
+/// Returns a left margin that fits the longest scenario label.
+fn left_margin(comparison: &Comparison) -> f64 {
+    let label_lengths = comparison.rows.iter().map(|row| row.scenario.name().len());
+    CHAR_WIDTH * label_lengths.max().unwrap_or_default() as f64 + 16.0
 }
 
-/// Where a fraction lies: powers of ten are equally far from each other.
+/// The logarithmic x axis, which maps a ratio to a pixel position.
 #[derive(Clone, Copy)]
 struct Axis {
     left: f64,
-    /// The powers of ten at both ends.
-    first: i32,
-    last: i32,
+    /// The axis runs from `10^min_exponent` to `10^max_exponent`.
+    min_exponent: i32,
+    max_exponent: i32,
 }
 
 impl Axis {
-    fn of(comparison: &Comparison) -> Self {
-        let places = 0..comparison.brokers.len();
-        let all = comparison.rows.iter().flat_map(|row| {
-            let relative = places.clone().filter_map(|place| row.relative(place));
-            relative.flat_map(|spread| [spread.least, spread.most])
+    fn for_comparison(comparison: &Comparison) -> Self {
+        let broker_indices = 0..comparison.brokers.len();
+        let ratios = comparison.rows.iter().flat_map(|row| {
+            let summaries = broker_indices
+                .clone()
+                .filter_map(|broker_index| row.relative_summary(broker_index));
+            summaries.flat_map(|summary| [summary.min, summary.max])
         });
-        let all = all.filter(|fraction| *fraction > 0.0);
-        let (least, most) = all.fold((1.0, 1.0), |(least, most), fraction| {
-            (f64::min(least, fraction), f64::max(most, fraction))
+        let ratios = ratios.filter(|ratio| *ratio > 0.0);
+        let (min, max) = ratios.fold((1.0, 1.0), |(min, max), ratio| {
+            (f64::min(min, ratio), f64::max(max, ratio))
         });
-        let first = least.log10().floor() as i32;
+        let min_exponent = min.log10().floor() as i32;
         Self {
-            left: left(comparison),
-            first,
-            // One decade at the least, or there would be no width.
-            last: (most.log10().ceil() as i32).max(first + 1),
+            left: left_margin(comparison),
+            min_exponent,
+            // Span at least one decade, so that the range is not empty.
+            max_exponent: (max.log10().ceil() as i32).max(min_exponent + 1),
         }
     }
 
-    fn x(self, fraction: f64) -> f64 {
-        let decade = WIDTH / f64::from(self.last - self.first);
-        let beyond = fraction.log10() - f64::from(self.first);
-        self.left + (beyond * decade).clamp(0.0, WIDTH)
+    fn x(self, ratio: f64) -> f64 {
+        let decade_width = PLOT_WIDTH / f64::from(self.max_exponent - self.min_exponent);
+        let decades = ratio.log10() - f64::from(self.min_exponent);
+        self.left + (decades * decade_width).clamp(0.0, PLOT_WIDTH)
     }
 
-    fn lines(self, height: f64) -> String {
-        let lines = (self.first..=self.last).map(|power| {
-            let fraction = 10_f64.powi(power);
-            let x = self.x(fraction);
-            let color = if power == 0 { "#444" } else { "#ccc" };
+    fn grid_lines(self, height: f64) -> String {
+        let lines = (self.min_exponent..=self.max_exponent).map(|exponent| {
+            let ratio = 10_f64.powi(exponent);
+            let x = self.x(ratio);
+            let color = if exponent == 0 { "#444" } else { "#ccc" };
             format!(
-                "<line x1=\"{x:.1}\" y1=\"{TOP}\" x2=\"{x:.1}\" y2=\"{height}\" \
+                "<line x1=\"{x:.1}\" y1=\"{TOP_MARGIN}\" x2=\"{x:.1}\" y2=\"{height}\" \
                  stroke=\"{color}\" stroke-dasharray=\"3 3\"/>\
-                 <text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{fraction}</text>\n",
+                 <text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{ratio}</text>\n",
                 height + 14.0
             )
         });
@@ -154,12 +159,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bars_end_at_the_logarithms_of_their_medians() {
+    fn bars_end_at_median_on_log_scale() {
         let svg = to_svg(&example());
-        // From 0.1 to 10, so 1.0 is in the middle.
+        // The axis runs from 0.1 to 10, so a ratio of 1.0 is in the middle.
         assert!(svg.contains("width=\"230.0\""), "{svg}");
         assert!(svg.contains("width=\"160.8\""), "{svg}");
-        // Fourteen letters, and the logarithm of the least, a quarter.
+        // The margin for a 14-character label, plus the position of the minimum ratio, 0.25.
         assert!(svg.contains("x1=\"191.5\""), "{svg}");
         for tick in [">0.1<", ">1<", ">10<"] {
             assert!(svg.contains(tick), "{svg}");

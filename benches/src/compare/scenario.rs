@@ -1,55 +1,58 @@
+//! The scenarios that `quorate-compare` runs: each is a `quorate-bench` command line and the metric
+//! by which the brokers are compared.
+
 use anyhow::{Result, bail};
 
-/// One line of the table: how to call the generator, and which of its figures counts.
+/// One row of the comparison table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Scenario {
-    /// The generator's arguments, which are also its name.
+    /// Arguments for `quorate-bench`. They also serve as the scenario's name.
     pub(super) arguments: Vec<String>,
-    pub(super) figure: Figure,
+    pub(super) metric: Metric,
 }
 
-/// A figure of the generator's JSON; less is better in all of them.
+/// A field of the JSON report of `quorate-bench`. Lower is better for every metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Figure {
+pub(super) struct Metric {
     pub(super) key: &'static str,
     pub(super) unit: &'static str,
 }
 
-const PER_MILLION: Figure = Figure {
+const CPU_PER_MILLION_DELIVERED: Metric = Metric {
     key: "broker_cpu_s_per_million",
     unit: "CPU s per million delivered",
 };
-const PER_CONNECT: Figure = Figure {
+const CPU_PER_CONNECT: Metric = Metric {
     key: "broker_cpu_us_per_connect",
     unit: "CPU µs per connect",
 };
-const PER_RECONNECT: Figure = Figure {
+const CPU_PER_RECONNECT: Metric = Metric {
     key: "broker_cpu_us_per_reconnect",
     unit: "CPU µs per reconnect",
 };
-const PER_SUBSCRIBE: Figure = Figure {
+const CPU_PER_FILTER: Metric = Metric {
     key: "broker_cpu_us_per_subscribe",
     unit: "CPU µs per filter",
 };
-const PER_PUBLISH: Figure = Figure {
+const CPU_PER_PUBLISH: Metric = Metric {
     key: "broker_cpu_us_per_publish",
     unit: "CPU µs per publish",
 };
-const PER_CONNECTION: Figure = Figure {
+const MEMORY_PER_CONNECTION: Metric = Metric {
     key: "broker_bytes_per_connection",
     unit: "bytes per connection",
 };
-const TAIL: Figure = Figure {
+const LATENCY_P999: Metric = Metric {
     key: "latency_p999_us",
     unit: "latency p99.9, µs",
 };
-const ALL_TIME: Figure = Figure {
+const TOTAL_CPU: Metric = Metric {
     key: "broker_cpu_s",
     unit: "CPU s",
 };
 
-/// What is run when nothing else is asked for.
-pub(super) const USUAL: &[&str] = &[
+/// The scenarios that run when no `--scenario` is given.
+pub(super) const DEFAULT_SCENARIOS: &[&str] = &[
     "fan-in --qos 0",
     "fan-in --qos 1",
     "fan-in --qos 2",
@@ -68,21 +71,21 @@ pub(super) const USUAL: &[&str] = &[
 ];
 
 impl Scenario {
-    /// From a line as one would type it behind `quorate-bench`.
+    /// Parses the arguments of a `quorate-bench` command line, such as `fan-in --qos 1`.
     pub(super) fn parse(line: &str) -> Result<Self> {
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        let figure = match arguments.first().map(String::as_str) {
-            Some("fan-in" | "fan-out" | "pairs" | "shared") => PER_MILLION,
-            Some("latency") => TAIL,
-            Some("connect") => PER_CONNECT,
-            Some("reconnect") => PER_RECONNECT,
-            Some("subscribe") => PER_SUBSCRIBE,
-            Some("million") => PER_PUBLISH,
-            Some("idle") => PER_CONNECTION,
-            Some("soak") => ALL_TIME,
-            _ => bail!("`{line}` does not begin with a scenario of quorate-bench"),
+        let metric = match arguments.first().map(String::as_str) {
+            Some("fan-in" | "fan-out" | "pairs" | "shared") => CPU_PER_MILLION_DELIVERED,
+            Some("latency") => LATENCY_P999,
+            Some("connect") => CPU_PER_CONNECT,
+            Some("reconnect") => CPU_PER_RECONNECT,
+            Some("subscribe") => CPU_PER_FILTER,
+            Some("million") => CPU_PER_PUBLISH,
+            Some("idle") => MEMORY_PER_CONNECTION,
+            Some("soak") => TOTAL_CPU,
+            _ => bail!("`{line}` does not start with a supported quorate-bench scenario"),
         };
-        Ok(Self { arguments, figure })
+        Ok(Self { arguments, metric })
     }
 
     pub(super) fn name(&self) -> String {
@@ -102,8 +105,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_usual_ones_are_scenarios() {
-        for line in USUAL {
+    fn default_scenarios_parse_and_unknown_ones_fail() {
+        for line in DEFAULT_SCENARIOS {
             assert_eq!(Scenario::parse(line).unwrap().name(), *line);
         }
         assert!(Scenario::parse("fan-ni --qos 0").is_err());
@@ -111,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn knows_the_version() {
+    fn detects_mqtt_5_option() {
         let is_5 = |line| Scenario::parse(line).unwrap().is_version_5();
         assert!(is_5("pairs --mqtt 5 --qos 1") && is_5("pairs --mqtt=5"));
         assert!(!is_5("pairs --mqtt 3 --qos 1") && !is_5("pairs --qos 1 --pairs 5"));

@@ -1,18 +1,21 @@
+//! Renders a broker comparison as a Markdown table, followed by notes on CPU steal and on any
+//! problems that the runs reported.
+
 use std::fmt::Write as _;
 
-use super::bench::Sample;
 use super::comparison::Comparison;
-use super::spread::Spread;
+use super::sample::Sample;
+use super::summary::Summary;
 
-/// A Markdown table: what the first broker took, and the others as fractions of it, in
-/// brackets the range over all runs.
+/// Shows the first broker's results as absolute values and the others as ratios to the first. Each
+/// cell holds the median and, in brackets, the range over all runs.
 pub(super) fn to_markdown(comparison: &Comparison) -> String {
-    let mut text = String::from("| scenario | figure |");
-    // Writing to a string does not fail.
-    for (place, broker) in comparison.brokers.iter().enumerate() {
-        let _ = match place {
+    let mut text = String::from("| scenario | metric |");
+    // Writing to a `String` cannot fail.
+    for (broker_index, broker) in comparison.brokers.iter().enumerate() {
+        let _ = match broker_index {
             0 => write!(text, " {broker} |"),
-            _ => write!(text, " {broker}, fraction |"),
+            _ => write!(text, " {broker}, ratio |"),
         };
     }
     let _ = writeln!(text, "\n|{}", " --- |".repeat(2 + comparison.brokers.len()));
@@ -21,50 +24,49 @@ pub(super) fn to_markdown(comparison: &Comparison) -> String {
             text,
             "| {} | {} |",
             row.scenario.name(),
-            row.scenario.figure.unit
+            row.scenario.metric.unit
         );
-        for place in 0..comparison.brokers.len() {
-            let spread = match place {
-                0 => row.spread(0),
-                _ => row.relative(place),
+        for broker_index in 0..comparison.brokers.len() {
+            let summary = match broker_index {
+                0 => row.summary(0),
+                _ => row.relative_summary(broker_index),
             };
-            let mark = if row.problems(place).is_empty() {
+            let problem_marker = if row.problems(broker_index).is_empty() {
                 ""
             } else {
                 " (!)"
             };
-            let _ = write!(text, " {}{mark} |", cell(spread));
+            let _ = write!(text, " {}{problem_marker} |", format_cell(summary));
         }
         text.push('\n');
     }
-    text += &disturbance(comparison);
-    let problems = problems(comparison);
+    text += &steal_note(comparison);
+    let problems = problem_list(comparison);
     if !problems.is_empty() {
-        let _ = write!(text, "\n(!) Not all went well:\n\n{problems}");
+        let _ = write!(text, "\n(!) Problems:\n\n{problems}");
     }
     text
 }
 
-/// How much of it was the host's doing.
-fn disturbance(comparison: &Comparison) -> String {
-    let shares: Vec<f64> = comparison.samples().map(Sample::stolen).collect();
-    let repeated: usize = comparison.samples().map(Sample::repeated).sum();
-    let Some(spread) = Spread::of(&shares) else {
+/// Describes how much CPU time the hypervisor stole during the runs.
+fn steal_note(comparison: &Comparison) -> String {
+    let steal_fractions: Vec<f64> = comparison.samples().map(Sample::steal_fraction).collect();
+    let retries: usize = comparison.samples().map(Sample::retries).sum();
+    let Some(summary) = Summary::from_values(&steal_fractions) else {
         return String::new();
     };
     format!(
-        "\nThe machine's host took {:.1} % of the time away in a run (median; at most {:.1} %); \
-         {repeated} runs were repeated for that.\n",
-        100.0 * spread.median,
-        100.0 * spread.most
+        "\nCPU steal per run: median {:.1} %, max {:.1} %; {retries} runs were retried.\n",
+        100.0 * summary.median,
+        100.0 * summary.max
     )
 }
 
-fn problems(comparison: &Comparison) -> String {
+fn problem_list(comparison: &Comparison) -> String {
     let mut text = String::new();
     for row in &comparison.rows {
-        for (place, broker) in comparison.brokers.iter().enumerate() {
-            for problem in row.problems(place) {
+        for (broker_index, broker) in comparison.brokers.iter().enumerate() {
+            for problem in row.problems(broker_index) {
                 let _ = writeln!(text, "- {broker}, {}: {problem}", row.scenario.name());
             }
         }
@@ -72,23 +74,24 @@ fn problems(comparison: &Comparison) -> String {
     text
 }
 
-fn cell(spread: Option<Spread>) -> String {
-    match spread {
+fn format_cell(summary: Option<Summary>) -> String {
+    match summary {
         None => "none".to_owned(),
-        Some(Spread {
-            median,
-            least,
-            most,
-        }) => format!("{} ({}..{})", short(median), short(least), short(most)),
+        Some(Summary { median, min, max }) => format!(
+            "{} ({}..{})",
+            format_compact(median),
+            format_compact(min),
+            format_compact(max)
+        ),
     }
 }
 
-/// Three digits that count.
-pub(super) fn short(number: f64) -> String {
+/// Formats `number` with about three significant digits.
+pub(super) fn format_compact(number: f64) -> String {
     let decimals = match number.abs() {
-        size if size >= 100.0 => 0,
-        size if size >= 10.0 => 1,
-        size if size >= 1.0 => 2,
+        magnitude if magnitude >= 100.0 => 0,
+        magnitude if magnitude >= 10.0 => 1,
+        magnitude if magnitude >= 1.0 => 2,
         _ => 3,
     };
     format!("{number:.decimals$}")
@@ -100,21 +103,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shows_the_first_and_fractions_of_it() {
-        let expected = "| scenario | figure | mosquitto | quorate, fraction |\n\
-                        | --- | --- | --- | --- |\n\
-                        | fan-in --qos 0 | CPU s per million delivered | 4.00 (2.00..8.00) \
-                        | 0.500 (0.250..0.750) (!) |\n\
-                        \nThe machine's host took 0.5 % of the time away in a run (median; at \
-                        most 1.6 %); 0 runs were repeated for that.\n\
-                        \n(!) Not all went well:\n\n\
-                        - quorate, fan-in --qos 0: lost: 2\n";
+    fn shows_first_broker_absolute_and_others_as_ratios() {
+        let expected = "| scenario | metric | mosquitto | quorate, ratio |\n\
+             | --- | --- | --- | --- |\n\
+             | fan-in --qos 0 | CPU s per million delivered | 4.00 (2.00..8.00) \
+             | 0.500 (0.250..0.750) (!) |\n\
+             \nCPU steal per run: median 0.5 %, max 1.6 %; 0 runs were retried.\n\
+             \n(!) Problems:\n\n\
+             - quorate, fan-in --qos 0: lost: 2\n";
         assert_eq!(to_markdown(&example()), expected);
     }
 
     #[test]
-    fn without_a_figure_there_is_none() {
-        assert_eq!(cell(None), "none");
-        assert_eq!(short(1234.5), "1234");
+    fn formats_missing_and_large_values() {
+        assert_eq!(format_cell(None), "none");
+        assert_eq!(format_compact(1234.5), "1234");
     }
 }

@@ -1,6 +1,8 @@
+//! The load generator's monotonic clock, used for message timestamps and latency measurements.
+
 use std::time::Instant;
 
-/// Nanoseconds since the generator started; what stamps carry.
+/// Counts nanoseconds since it was started.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Instant,
@@ -14,7 +16,7 @@ impl Clock {
     }
 
     pub fn now_ns(&self) -> u64 {
-        // A run of 584 years would be cut off.
+        // The cast truncates only after 584 years.
         self.start.elapsed().as_nanos() as u64
     }
 }

@@ -1,3 +1,6 @@
+//! One non-blocking TCP connection of the load generator: buffers output, splits input into MQTT
+//! packets and passes them to a `ClientHandler`.
+
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 
@@ -8,40 +11,43 @@ use quorate_mqtt::version::Version;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::clock::Clock;
-use super::script::{CloseCause, Script};
-use super::sources::Sources;
+use super::handler::{ClientHandler, CloseCause};
+use super::source_addresses::SourceAddresses;
 
-/// After so many full buffers the other connections have their turn.
-const READS_PER_TURN: usize = 4;
+/// Limits consecutive reads from one socket, so that a busy connection cannot starve the others.
+const MAX_READS_PER_TURN: usize = 4;
 
-/// A socket, what waits to be written, and the beginning of a frame whose rest has not
-/// come. Everything else that is read lies in the fleet's one buffer.
+/// A socket with its pending output and any partially received packet. All connections share one
+/// read buffer, which the caller passes in.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) socket: TcpStream,
-    pub(super) is_open: bool,
+    /// Whether the TCP handshake has completed.
+    pub(super) is_established: bool,
     pub(super) out: Vec<u8>,
-    written: usize,
-    partial: Vec<u8>,
-    /// The broker closed its side; what it sent before is still to be read.
-    pub(super) ends: bool,
-    /// On the fleet's list of those that have something to write.
+    /// Bytes at the start of `out` that have already been written.
+    out_offset: usize,
+    partial_packet: Vec<u8>,
+    /// The broker has closed its side; data that it sent earlier may still be unread.
+    pub(super) is_read_closed: bool,
+    /// Whether the connection is on the pool's list of connections to flush.
     pub(super) is_dirty: bool,
-    /// Reads only when the scenario says so.
+    /// Simulates a slow consumer: readiness events are ignored, and only `read_limited` reads.
     pub(super) is_slow: bool,
 }
 
-/// How far reading came.
+/// The state of the socket after `Connection::read`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
-    /// The kernel tells when there is more.
+pub(super) enum ReadOutcome {
+    /// The socket is empty; the poller will report new data.
     Drained,
-    /// There is more now.
-    More,
+    /// The read budget ran out. The caller must read again without waiting for an event.
+    BudgetExhausted,
 }
 
 impl Connection {
-    pub(super) fn open(target: SocketAddr, sources: &mut Sources) -> io::Result<Self> {
+    /// Starts a non-blocking connect to `target`.
+    pub(super) fn open(target: SocketAddr, sources: &mut SourceAddresses) -> io::Result<Self> {
         let socket = Socket::new(
             Domain::for_address(target),
             Type::STREAM,
@@ -49,7 +55,7 @@ impl Connection {
         )?;
         socket.set_nonblocking(true)?;
         socket.set_tcp_nodelay(true)?;
-        if let Some(source) = sources.take() {
+        if let Some(source) = sources.next_address() {
             socket.bind(&SocketAddr::new(source, 0).into())?;
         }
         match socket.connect(&target.into()) {
@@ -58,120 +64,124 @@ impl Connection {
         }
         Ok(Self {
             socket: TcpStream::from_std(socket.into()),
-            is_open: false,
+            is_established: false,
             out: Vec::new(),
-            written: 0,
-            partial: Vec::new(),
-            ends: false,
+            out_offset: 0,
+            partial_packet: Vec::new(),
+            is_read_closed: false,
             is_dirty: false,
             is_slow: false,
         })
     }
 
-    /// All that was asked for is with the kernel.
+    /// Whether all pending output has been written to the socket.
     pub(super) fn is_flushed(&self) -> bool {
         self.out.is_empty()
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        while self.written < self.out.len() {
-            match self.socket.write(&self.out[self.written..]) {
-                Ok(bytes) => self.written += bytes,
+        while self.out_offset < self.out.len() {
+            match self.socket.write(&self.out[self.out_offset..]) {
+                Ok(bytes) => self.out_offset += bytes,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
         self.out.clear();
-        self.written = 0;
+        self.out_offset = 0;
         Ok(())
     }
 
-    /// Reads until the kernel has no more and hands every packet to the script.
+    /// Reads until the socket is empty or the read budget is used up, and passes each packet to
+    /// `handler`.
     ///
-    /// A read that does not fill the buffer has emptied the socket, so it is the last,
-    /// unless the end of the stream was announced and is still to be seen.
+    /// A short read means that the socket is empty, which saves a system call. If the broker has
+    /// closed its side, reading continues until the end of the stream.
     pub(super) fn read(
         &mut self,
         client: usize,
         buffer: &mut Vec<u8>,
-        context: Context,
-        script: &mut impl Script,
-    ) -> Result<Progress, CloseCause> {
-        for _ in 0..READS_PER_TURN {
-            let kept = self.partial.len();
-            buffer[..kept].copy_from_slice(&self.partial);
-            let bytes = match self.socket.read(&mut buffer[kept..]) {
+        context: ReadContext,
+        handler: &mut impl ClientHandler,
+    ) -> Result<ReadOutcome, CloseCause> {
+        for _ in 0..MAX_READS_PER_TURN {
+            let partial_len = self.partial_packet.len();
+            buffer[..partial_len].copy_from_slice(&self.partial_packet);
+            let bytes = match self.socket.read(&mut buffer[partial_len..]) {
                 Ok(0) => return Err(CloseCause::EndOfStream),
                 Ok(bytes) => bytes,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Ok(Progress::Drained);
+                    return Ok(ReadOutcome::Drained);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error.into()),
             };
-            let is_full = kept + bytes == buffer.len();
-            self.take_packets(client, buffer, kept + bytes, context, script)?;
-            if !is_full && !self.ends {
-                return Ok(Progress::Drained);
+            let is_full = partial_len + bytes == buffer.len();
+            self.dispatch_packets(client, buffer, partial_len + bytes, context, handler)?;
+            if !is_full && !self.is_read_closed {
+                return Ok(ReadOutcome::Drained);
             }
         }
-        Ok(Progress::More)
+        Ok(ReadOutcome::BudgetExhausted)
     }
 
-    /// Reads once, and little.
-    pub(super) fn read_little(
+    /// Performs a single read of at most `max_bytes`.
+    pub(super) fn read_limited(
         &mut self,
         client: usize,
         buffer: &mut Vec<u8>,
-        context: Context,
-        most: usize,
-        script: &mut impl Script,
+        context: ReadContext,
+        max_bytes: usize,
+        handler: &mut impl ClientHandler,
     ) -> Result<(), CloseCause> {
-        let kept = self.partial.len();
-        buffer[..kept].copy_from_slice(&self.partial);
-        let end = (kept + most).min(buffer.len());
-        match self.socket.read(&mut buffer[kept..end]) {
+        let partial_len = self.partial_packet.len();
+        buffer[..partial_len].copy_from_slice(&self.partial_packet);
+        let end = (partial_len + max_bytes).min(buffer.len());
+        match self.socket.read(&mut buffer[partial_len..end]) {
             Ok(0) => Err(CloseCause::EndOfStream),
-            Ok(bytes) => self.take_packets(client, buffer, kept + bytes, context, script),
+            Ok(bytes) => {
+                self.dispatch_packets(client, buffer, partial_len + bytes, context, handler)
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    fn take_packets(
+    /// Passes each complete packet in `buffer[..end]` to `handler` and saves the incomplete rest.
+    fn dispatch_packets(
         &mut self,
         client: usize,
         buffer: &mut Vec<u8>,
         end: usize,
-        context: Context,
-        script: &mut impl Script,
+        context: ReadContext,
+        handler: &mut impl ClientHandler,
     ) -> Result<(), CloseCause> {
         let now_ns = context.clock.now_ns();
         let mut rest = &buffer[..end];
-        let room = loop {
+        let next_frame_bytes = loop {
             match split(rest, MAX_VARIABLE_INTEGER)? {
-                Split::Whole { frame, bytes } => {
+                Split::Complete { frame, bytes } => {
                     let packet = decode(context.version, frame)?;
-                    script.on_packet(client, &packet, now_ns, &mut self.out)?;
+                    handler.on_packet(client, &packet, now_ns, &mut self.out)?;
                     rest = &rest[bytes..];
                 }
                 Split::Partial { total } => break total.unwrap_or_default(),
             }
         };
-        self.partial.clear();
-        self.partial.extend_from_slice(rest);
-        // There must be room for the whole frame and a byte of the next.
-        if room >= buffer.len() {
-            buffer.resize(room * 2, 0);
+        self.partial_packet.clear();
+        self.partial_packet.extend_from_slice(rest);
+        // The buffer must hold the whole incomplete frame plus one byte of the next.
+        if next_frame_bytes >= buffer.len() {
+            buffer.resize(next_frame_bytes * 2, 0);
         }
         Ok(())
     }
 }
 
-/// What all connections of a fleet have in common.
+/// Settings shared by all connections of a pool.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Context {
+pub(super) struct ReadContext {
     pub(super) version: Version,
     pub(super) clock: Clock,
 }

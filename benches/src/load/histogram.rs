@@ -1,9 +1,9 @@
-//! Log-linear counting of durations: 128 steps to each power of two, so a value is
-//! right within 1 %, from nanoseconds to centuries, in 60 KB.
+//! A log-linear latency histogram. With 128 buckets per power of two, it covers the whole `u64`
+//! range in 60 KB with an error below 1 %.
 
-const STEP_BITS: u32 = 7;
-const STEPS: usize = 1 << STEP_BITS;
-const BUCKETS: usize = (64 - STEP_BITS as usize + 1) * STEPS;
+const SUB_BUCKET_BITS: u32 = 7;
+const SUB_BUCKETS: usize = 1 << SUB_BUCKET_BITS;
+const BUCKETS: usize = (64 - SUB_BUCKET_BITS as usize + 1) * SUB_BUCKETS;
 
 #[derive(Clone, Debug)]
 pub struct Histogram {
@@ -25,7 +25,7 @@ impl Default for Histogram {
 impl Histogram {
     #[inline]
     pub fn record(&mut self, value: u64) {
-        self.counts[bucket(value)] += 1;
+        self.counts[bucket_index(value)] += 1;
         self.count += 1;
         self.maximum = self.maximum.max(value);
     }
@@ -42,14 +42,14 @@ impl Histogram {
         *self = Self::default();
     }
 
-    /// The least value that so many of a thousand do not exceed; 0 if there is none.
-    pub fn per_mille(&self, share: u64) -> u64 {
-        let rank = (self.count * share).div_ceil(1_000).max(1);
-        let mut passed = 0;
-        for (at, count) in self.counts.iter().enumerate() {
-            passed += count;
-            if passed >= rank {
-                return upper_bound(at).min(self.maximum);
+    /// Returns the quantile `per_mille / 1000` (990 is p99), or 0 if the histogram is empty.
+    pub fn quantile(&self, per_mille: u64) -> u64 {
+        let rank = (self.count * per_mille).div_ceil(1_000).max(1);
+        let mut cumulative = 0;
+        for (index, count) in self.counts.iter().enumerate() {
+            cumulative += count;
+            if cumulative >= rank {
+                return upper_bound(index).min(self.maximum);
             }
         }
         self.maximum
@@ -57,23 +57,23 @@ impl Histogram {
 }
 
 #[inline]
-fn bucket(value: u64) -> usize {
-    let magnitude = u64::BITS - (value | 1).leading_zeros();
-    let Some(shift) = magnitude.checked_sub(STEP_BITS + 1) else {
+fn bucket_index(value: u64) -> usize {
+    let bit_length = u64::BITS - (value | 1).leading_zeros();
+    let Some(shift) = bit_length.checked_sub(SUB_BUCKET_BITS + 1) else {
         return value as usize;
     };
-    // The value shifted down lies between STEPS and twice that.
-    shift as usize * STEPS + (value >> shift) as usize
+    // The shifted value lies in `SUB_BUCKETS..2 * SUB_BUCKETS`.
+    shift as usize * SUB_BUCKETS + (value >> shift) as usize
 }
 
 /// The largest value that falls into the bucket.
 fn upper_bound(bucket: usize) -> u64 {
-    if bucket < 2 * STEPS {
+    if bucket < 2 * SUB_BUCKETS {
         return bucket as u64;
     }
-    let shift = bucket / STEPS - 1;
-    let low = ((bucket % STEPS + STEPS) as u64) << shift;
-    low + ((1 << shift) - 1)
+    let shift = bucket / SUB_BUCKETS - 1;
+    let lower_bound = ((bucket % SUB_BUCKETS + SUB_BUCKETS) as u64) << shift;
+    lower_bound + ((1 << shift) - 1)
 }
 
 #[cfg(test)]
@@ -81,39 +81,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_follow_each_other_and_hold_their_values() {
-        let mut last = 0;
+    fn buckets_are_ordered_and_contain_their_values() {
+        let mut previous = 0;
         let values = (0..100_000).chain((17..64).flat_map(|power| {
             let power = 1_u64 << power;
             [power - 1, power, power + power / 3]
         }));
         for value in values {
-            let at = bucket(value);
-            assert!(at >= last, "{value}");
-            assert!(upper_bound(at) >= value, "{value}");
-            assert!(at == 0 || upper_bound(at - 1) < value, "{value}");
-            last = at;
+            let index = bucket_index(value);
+            assert!(index >= previous, "{value}");
+            assert!(upper_bound(index) >= value, "{value}");
+            assert!(index == 0 || upper_bound(index - 1) < value, "{value}");
+            previous = index;
         }
-        assert!(bucket(u64::MAX) < BUCKETS);
+        assert!(bucket_index(u64::MAX) < BUCKETS);
     }
 
     #[test]
-    fn percentiles_are_within_a_hundredth() {
+    fn percentiles_are_within_one_percent() {
         let mut histogram = Histogram::default();
         (1..=100_000).for_each(|value| histogram.record(value * 10));
-        for (share, exact) in [
+        for (per_mille, exact) in [
             (500, 500_000),
             (900, 900_000),
             (990, 990_000),
             (999, 999_000),
         ] {
-            let found = histogram.per_mille(share);
+            let actual = histogram.quantile(per_mille);
             assert!(
-                found >= exact && found - exact <= exact / 100,
-                "{share}: {found}"
+                actual >= exact && actual - exact <= exact / 100,
+                "{per_mille}: {actual}"
             );
         }
-        assert_eq!(histogram.per_mille(1_000), 1_000_000);
+        assert_eq!(histogram.quantile(1_000), 1_000_000);
         assert_eq!(
             (histogram.maximum(), histogram.count()),
             (1_000_000, 100_000)
@@ -121,20 +121,20 @@ mod tests {
     }
 
     #[test]
-    fn one_slow_value_shows_at_the_end_alone() {
+    fn outlier_affects_only_top_percentile() {
         let mut histogram = Histogram::default();
         (0..99).for_each(|_| histogram.record(5));
         histogram.record(1_000_000);
-        assert_eq!(histogram.per_mille(990), 5);
-        assert_eq!(histogram.per_mille(999), 1_000_000);
+        assert_eq!(histogram.quantile(990), 5);
+        assert_eq!(histogram.quantile(999), 1_000_000);
     }
 
     #[test]
-    fn nothing_recorded_is_zero() {
+    fn empty_histogram_reports_zero() {
         let mut histogram = Histogram::default();
-        assert_eq!(histogram.per_mille(500), 0);
+        assert_eq!(histogram.quantile(500), 0);
         histogram.record(3);
         histogram.clear();
-        assert_eq!((histogram.per_mille(500), histogram.count()), (0, 0));
+        assert_eq!((histogram.quantile(500), histogram.count()), (0, 0));
     }
 }

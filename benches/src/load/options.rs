@@ -1,4 +1,4 @@
-//! What the scenarios have in common on the command line.
+//! Command-line options shared by the `quorate-bench` scenarios.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -9,55 +9,55 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use super::process::Process;
-use super::stamp::Stamp;
+use super::payload_header::PayloadHeader;
+use super::process::ProcessSet;
 
-/// So long that nobody has to send a PINGREQ, but not none: rumqttd refuses that.
+/// Long enough that no client needs to send PINGREQ. Not 0 (disabled), which rumqttd rejects.
 pub const LONG_KEEP_ALIVE_S: u16 = u16::MAX;
 
-/// The expiry of a session that is to last.
-const LASTING_S: u32 = 60;
+/// Session expiry interval of MQTT 5 clients with `--persistent`.
+const PERSISTENT_SESSION_EXPIRY_S: u32 = 60;
 
-/// Where the broker is, and what is known of it.
+/// Global options: the broker under test, how to connect to it, and the output format.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
-    /// The broker's host name or address
+    /// Host name or IP address of the broker
     #[arg(long, global = true, default_value = "127.0.0.1")]
     pub host: String,
 
-    /// The port that the broker listens on, without TLS
+    /// Plain TCP port of the broker
     #[arg(long, global = true, default_value_t = 1883)]
     pub port: u16,
 
-    /// The version of the protocol: 3 is 3.1.1, 5 is 5.0
+    /// MQTT version: 3 for 3.1.1, 5 for 5.0
     #[arg(long, global = true, value_enum, default_value_t = Protocol::V3)]
     pub mqtt: Protocol,
 
-    /// The port that publishers connect to: another node of the same cluster [default: the
-    /// same as that of the others]
+    /// Port for publishers, to connect them to another node of the cluster [default: same as
+    /// --port]
     #[arg(long, global = true, value_name = "PORT")]
     pub publish_port: Option<u16>,
 
-    /// The broker's process on this machine, or those of all its nodes with commas between
-    /// them: their processor time and memory are reported
+    /// Comma-separated IDs of the broker's processes on this machine; their total CPU time and
+    /// memory are reported
     #[arg(long, global = true, value_name = "PID", value_delimiter = ',')]
     pub broker_pid: Vec<u32>,
 
-    /// Connections that are being opened at the same time
+    /// Maximum number of concurrent connection attempts
     #[arg(long, global = true, default_value_t = 50, value_name = "COUNT")]
     pub concurrent: usize,
 
-    /// The user that every client connects as
+    /// User name for all clients
     #[arg(long, global = true, value_name = "NAME")]
     pub user_name: Option<String>,
 
-    /// That user's password; other users of this machine can see it
+    /// Password for all clients; visible to other users of this machine
     #[arg(long, global = true, requires = "user_name")]
     pub password: Option<String>,
 
-    /// Have clients keep their sessions for a minute after they have gone
-    #[arg(long, global = true)]
-    pub lasting: bool,
+    /// Use persistent sessions; with MQTT 5 they expire one minute after the client disconnects
+    #[arg(long, alias = "lasting", global = true)]
+    pub persistent: bool,
 
     /// Print one JSON object instead of a table
     #[arg(long, global = true)]
@@ -72,58 +72,57 @@ pub enum Protocol {
     V5,
 }
 
-/// How messages are sent, and for how long.
+/// Options that control how messages are published and for how long.
 #[derive(Args, Clone, Debug)]
-pub struct Messages {
-    /// The QoS of publishers and subscribers [default: 0, for latency 1]
+pub struct PublishOptions {
+    /// QoS of publishers and subscribers [default: 1 for latency, otherwise 0]
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=2))]
     pub qos: Option<u8>,
 
-    /// Bytes of each payload, at least 16: publisher, sequence number and time
+    /// Payload size; at least 16 bytes, for the publisher, sequence number and send time
     #[arg(long, default_value_t = 16, value_name = "BYTES")]
     pub payload: usize,
 
-    /// How long to measure
+    /// Duration of the measurement
     #[arg(long, default_value_t = 5.0)]
     pub seconds: f64,
 
-    /// Measure until so many more are published and all has come, however long it takes
+    /// Measure until this many messages are published and delivered, instead of for a fixed time
     #[arg(long, conflicts_with = "seconds", value_name = "COUNT")]
     pub messages: Option<u64>,
 
-    /// Seconds of the same load before measuring
+    /// Time to run the load before measuring
     #[arg(long, default_value_t = 1.0, value_name = "SECONDS")]
     pub warm_up: f64,
 
-    /// Unacknowledged messages of each publisher, with QoS above 0
-    /// [default: 10 for pairs, otherwise 5]
+    /// Maximum unacknowledged messages per publisher at QoS 1 and 2 [default: 10 for pairs and
+    /// latency, otherwise 5]
     #[arg(long, value_name = "COUNT")]
     pub inflight: Option<u16>,
 
-    /// Messages that a publisher writes at once, with QoS 0
+    /// Messages per write at QoS 0
     #[arg(long, default_value_t = 64, value_name = "COUNT")]
     pub burst: u32,
 
-    /// No publisher goes on while the slowest of its subscribers is so many messages
-    /// behind [default: two bursts of every publisher; above QoS 0 twice what can be in
-    /// flight]
+    /// Pause publishers while their slowest subscriber lags by this many messages [default: per
+    /// publisher, twice --burst at QoS 0, otherwise twice --inflight]
     #[arg(long, value_name = "COUNT")]
     pub window: Option<u64>,
 }
 
 impl Target {
     pub fn address(&self) -> Result<SocketAddr> {
-        let name = (self.host.as_str(), self.port);
-        let found = name.to_socket_addrs();
-        let found = found.with_context(|| format!("cannot look up {}", self.host))?;
-        // Most brokers listen on the older family alone by default.
-        let mut found: Vec<_> = found.collect();
-        found.sort_by_key(SocketAddr::is_ipv6);
-        let first = found.first().copied();
+        let host_and_port = (self.host.as_str(), self.port);
+        let addresses = host_and_port.to_socket_addrs();
+        let addresses = addresses.with_context(|| format!("cannot resolve {}", self.host))?;
+        // Prefer IPv4: by default, most brokers do not listen on IPv6.
+        let mut addresses: Vec<_> = addresses.collect();
+        addresses.sort_by_key(SocketAddr::is_ipv6);
+        let first = addresses.first().copied();
         first.with_context(|| format!("{} has no address", self.host))
     }
 
-    /// Where publishers connect to.
+    /// Returns the address that publishers connect to.
     pub fn publish_address(&self) -> Result<SocketAddr> {
         let address = self.address()?;
         let port = self.publish_port.unwrap_or(address.port());
@@ -137,17 +136,19 @@ impl Target {
         }
     }
 
-    pub fn broker(&self) -> Option<Process> {
-        (!self.broker_pid.is_empty()).then(|| Process::new(self.broker_pid.clone()))
+    /// Returns the processes given with `--broker-pid`, if any.
+    pub fn broker_processes(&self) -> Option<ProcessSet> {
+        (!self.broker_pid.is_empty()).then(|| ProcessSet::new(self.broker_pid.clone()))
     }
 
-    /// A CONNECT of a client that wants nothing special.
-    pub fn connect<'a>(&'a self, client_id: &'a str) -> Connect<'a> {
+    /// Builds the default CONNECT packet for `client_id`.
+    pub fn connect_packet<'a>(&'a self, client_id: &'a str) -> Connect<'a> {
         let version = self.version();
         Connect {
-            // Version 3 has no other way to say it.
-            clean_start: !self.lasting || version.is_5(),
-            session_expiry_s: (self.lasting && version.is_5()).then_some(LASTING_S),
+            // MQTT 3.1.1 has no session expiry: only Clean Session = 0 makes a session persistent.
+            clean_start: !self.persistent || version.is_v5(),
+            session_expiry_s: (self.persistent && version.is_v5())
+                .then_some(PERSISTENT_SESSION_EXPIRY_S),
             keep_alive_s: LONG_KEEP_ALIVE_S,
             user_name: self.user_name.as_deref(),
             password: self.password.as_deref().map(str::as_bytes),
@@ -156,14 +157,14 @@ impl Target {
     }
 
     pub fn write_connect(&self, client_id: &str, out: &mut Vec<u8>) {
-        let connect = Packet::Connect(self.connect(client_id));
+        let connect = Packet::Connect(self.connect_packet(client_id));
         quorate_mqtt::codec::encode(self.version(), &connect, out);
     }
 }
 
-impl Messages {
-    /// For a scenario that has rules of its own for all but the payload.
-    pub const fn of_payload(payload: usize) -> Self {
+impl PublishOptions {
+    /// Returns options with only the payload size set, for scenarios that control their own pacing.
+    pub const fn with_payload(payload: usize) -> Self {
         Self {
             qos: None,
             payload,
@@ -176,22 +177,28 @@ impl Messages {
         }
     }
 
-    pub fn check(&self) -> Result<()> {
-        let least = Stamp::BYTES;
-        ensure!(self.payload >= least, "--payload is at least {least}");
+    pub fn validate(&self) -> Result<()> {
+        let min_bytes = PayloadHeader::BYTES;
         ensure!(
-            self.payload <= 1 << 27,
-            "--payload is more than a packet holds"
+            self.payload >= min_bytes,
+            "--payload must be at least {min_bytes}"
         );
-        ensure!(self.burst > 0, "--burst is at least 1");
-        ensure!(self.inflight != Some(0), "--inflight is at least 1");
-        let is_time = |seconds: f64| (0.0..1e6).contains(&seconds);
-        ensure!(is_time(self.seconds), "--seconds is from 0 to a million");
-        ensure!(is_time(self.warm_up), "--warm-up is from 0 to a million");
+        ensure!(self.payload <= 1 << 27, "--payload must be at most 128 MiB");
+        ensure!(self.burst > 0, "--burst must be at least 1");
+        ensure!(self.inflight != Some(0), "--inflight must be at least 1");
+        let is_valid_duration = |seconds: f64| (0.0..1e6).contains(&seconds);
+        ensure!(
+            is_valid_duration(self.seconds),
+            "--seconds must be between 0 and 1,000,000"
+        );
+        ensure!(
+            is_valid_duration(self.warm_up),
+            "--warm-up must be between 0 and 1,000,000"
+        );
         Ok(())
     }
 
-    pub fn level(&self, default: QoS) -> QoS {
+    pub fn qos_or(&self, default: QoS) -> QoS {
         match self.qos {
             None => default,
             Some(0) => QoS::AtMostOnce,
@@ -208,7 +215,8 @@ impl Messages {
         Duration::from_secs_f64(self.warm_up)
     }
 
-    /// How far the subscribers of so many publishers may be behind.
+    /// Returns how many messages the subscribers of `publishers` publishers may lag before
+    /// publishing pauses.
     pub fn window_for(&self, publishers: usize, qos: QoS, inflight: u16) -> u64 {
         let publishers = publishers as u64;
         self.window.unwrap_or(match qos {

@@ -1,72 +1,82 @@
+//! Packet identifier allocation and acknowledgement tracking for a QoS 1 or QoS 2 publisher.
+
 use std::collections::VecDeque;
 
 use quorate_mqtt::packet_id::PacketId;
 use thiserror::Error;
 
-/// The packet ids that one publisher may have in flight, and what each waits for.
+/// One publisher's packet IDs, and the acknowledgement that each is waiting for.
 #[derive(Clone, Debug)]
 pub struct PacketIds {
     free: VecDeque<PacketId>,
-    /// By packet id, less one.
-    steps: Vec<Step>,
+    /// Indexed by packet ID minus one.
+    states: Vec<AckState>,
 }
 
+/// The acknowledgement that a packet ID is waiting for, or `Free` if the ID is unused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum AckState {
     Free,
     PubAck,
     PubRec,
     PubComp,
 }
 
-/// The broker acknowledged what does not wait for it.
+/// The broker sent an acknowledgement that its packet ID was not waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("an acknowledgement ({step:?}) of packet {packet_id}, which does not wait for it")]
-pub struct Unexpected {
+#[error("an unexpected {state:?} for packet ID {packet_id}")]
+pub struct UnexpectedAck {
     pub packet_id: u16,
-    pub step: Step,
+    pub state: AckState,
 }
 
 impl PacketIds {
-    pub fn new(most: u16) -> Self {
+    pub fn new(max_inflight: u16) -> Self {
         Self {
-            free: (1..=most).filter_map(PacketId::new).collect(),
-            steps: vec![Step::Free; usize::from(most)],
+            free: (1..=max_inflight).filter_map(PacketId::new).collect(),
+            states: vec![AckState::Free; usize::from(max_inflight)],
         }
     }
 
-    /// Leaves no more than `most` in use, as the broker asked; before the first is taken.
-    pub fn limit(&mut self, most: u16) {
-        self.free.truncate(usize::from(most));
+    /// Lowers the in-flight limit to the broker's Receive Maximum. Call before the first
+    /// `allocate`.
+    pub fn limit(&mut self, max_inflight: u16) {
+        self.free.truncate(usize::from(max_inflight));
     }
 
     pub fn in_flight(&self) -> usize {
-        let used = self.steps.iter().filter(|step| **step != Step::Free);
+        let used = self.states.iter().filter(|state| **state != AckState::Free);
         used.count()
     }
 
-    pub fn free(&self) -> usize {
+    pub fn available(&self) -> usize {
         self.free.len()
     }
 
-    /// An id for a message that then waits for `step`.
-    pub fn take(&mut self, step: Step) -> Option<PacketId> {
+    /// Allocates an ID in the given state. Returns `None` if all IDs are in flight.
+    pub fn allocate(&mut self, state: AckState) -> Option<PacketId> {
         let id = self.free.pop_front()?;
-        self.steps[usize::from(id.get()) - 1] = step;
+        self.states[usize::from(id.get()) - 1] = state;
         Some(id)
     }
 
-    /// Moves a message on: to the next step, or out of flight.
-    pub fn advance(&mut self, id: PacketId, from: Step, to: Step) -> Result<(), Unexpected> {
-        let step = self.steps.get_mut(usize::from(id.get()) - 1);
-        let Some(step) = step.filter(|step| **step == from) else {
-            return Err(Unexpected {
+    /// Moves `id` from state `from` to state `to`; `Free` releases it. Fails if `id` is not in
+    /// state `from`.
+    pub fn advance(
+        &mut self,
+        id: PacketId,
+        from: AckState,
+        to: AckState,
+    ) -> Result<(), UnexpectedAck> {
+        let state = self.states.get_mut(usize::from(id.get()) - 1);
+        let Some(state) = state.filter(|state| **state == from) else {
+            return Err(UnexpectedAck {
                 packet_id: id.get(),
-                step: from,
+                state: from,
             });
         };
-        *step = to;
-        if to == Step::Free {
+        *state = to;
+        if to == AckState::Free {
             self.free.push_back(id);
         }
         Ok(())
@@ -80,25 +90,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_are_in_flight_than_allowed() {
+    fn allocation_respects_inflight_limit() {
         let mut ids = PacketIds::new(3);
         ids.limit(2);
-        let first = ids.take(Step::PubAck).unwrap();
-        ids.take(Step::PubAck).unwrap();
-        assert_eq!((ids.take(Step::PubAck), ids.in_flight()), (None, 2));
-        ids.advance(first, Step::PubAck, Step::Free).unwrap();
-        assert_eq!(ids.take(Step::PubAck), Some(first));
+        let first = ids.allocate(AckState::PubAck).unwrap();
+        ids.allocate(AckState::PubAck).unwrap();
+        assert_eq!((ids.allocate(AckState::PubAck), ids.in_flight()), (None, 2));
+        ids.advance(first, AckState::PubAck, AckState::Free)
+            .unwrap();
+        assert_eq!(ids.allocate(AckState::PubAck), Some(first));
     }
 
     #[test]
-    fn an_acknowledgement_must_be_waited_for() {
+    fn unexpected_ack_is_rejected() {
         let mut ids = PacketIds::new(1);
-        let id = ids.take(Step::PubRec).unwrap();
-        assert!(ids.advance(id, Step::PubComp, Step::Free).is_err());
-        ids.advance(id, Step::PubRec, Step::PubComp).unwrap();
-        ids.advance(id, Step::PubComp, Step::Free).unwrap();
-        assert!(ids.advance(id, Step::PubComp, Step::Free).is_err());
+        let id = ids.allocate(AckState::PubRec).unwrap();
+        assert!(ids.advance(id, AckState::PubComp, AckState::Free).is_err());
+        ids.advance(id, AckState::PubRec, AckState::PubComp)
+            .unwrap();
+        ids.advance(id, AckState::PubComp, AckState::Free).unwrap();
+        assert!(ids.advance(id, AckState::PubComp, AckState::Free).is_err());
         let unknown = PacketId::new(2).unwrap();
-        assert!(ids.advance(unknown, Step::PubAck, Step::Free).is_err());
+        assert!(
+            ids.advance(unknown, AckState::PubAck, AckState::Free)
+                .is_err()
+        );
     }
 }

@@ -1,35 +1,35 @@
-//! How far it is.
+//! A rate-limited terminal progress bar for the load generator.
 
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-const PERIOD: Duration = Duration::from_millis(200);
-const STYLE: &str = "[{bar:30}] {elapsed} {msg}";
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+const BAR_TEMPLATE: &str = "[{bar:30}] {elapsed} {msg}";
 
-/// What there is to do.
+/// What a full bar stands for: an elapsed time or a number of completed items.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
     Time(Duration),
     Count(u64),
 }
 
-/// A line on the terminal that says what goes on; nothing where there is no terminal.
+/// A progress bar with a status message. Hidden when stderr is not a terminal.
 #[derive(Debug)]
 pub struct Progress {
     goal: Goal,
     bar: ProgressBar,
     started: Instant,
-    shown: Instant,
+    last_drawn: Instant,
 }
 
 impl Progress {
-    pub fn towards(goal: Goal) -> Self {
+    pub fn new(goal: Goal) -> Self {
         let bar = ProgressBar::new(match goal {
-            Goal::Time(time) => time.as_millis() as u64,
+            Goal::Time(duration) => duration.as_millis() as u64,
             Goal::Count(count) => count,
         });
-        if let Ok(style) = ProgressStyle::with_template(STYLE) {
+        if let Ok(style) = ProgressStyle::with_template(BAR_TEMPLATE) {
             bar.set_style(style);
         }
         let now = Instant::now();
@@ -37,22 +37,22 @@ impl Progress {
             goal,
             bar,
             started: now,
-            shown: now,
+            last_drawn: now,
         }
     }
 
-    /// Of a goal that is a count, so many are done. Asks for the text only when it is
-    /// time to show another.
-    pub fn show(&mut self, done: u64, text: impl FnOnce() -> String) {
-        if self.shown.elapsed() < PERIOD {
+    /// Redraws the bar at most once per `REDRAW_INTERVAL`, and only then calls `message`. `done` is
+    /// ignored if the goal is a time.
+    pub fn update(&mut self, done: u64, message: impl FnOnce() -> String) {
+        if self.last_drawn.elapsed() < REDRAW_INTERVAL {
             return;
         }
-        self.shown = Instant::now();
+        self.last_drawn = Instant::now();
         self.bar.set_position(match self.goal {
             Goal::Time(_) => self.started.elapsed().as_millis() as u64,
             Goal::Count(_) => done,
         });
-        self.bar.set_message(text());
+        self.bar.set_message(message());
         self.bar.tick();
     }
 }

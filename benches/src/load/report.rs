@@ -1,10 +1,12 @@
+//! The result of a load scenario, rendered as an aligned text table or as one JSON object.
+
 use std::fmt::Write as _;
 
 use serde_json::{Map, Number, json};
 
 use super::histogram::Histogram;
 
-/// What a scenario found: figures in the order in which they are shown, and problems.
+/// A scenario's metrics, in display order, and the problems it detected. Any problem fails the run.
 #[derive(Clone, Debug)]
 pub struct Report {
     scenario: String,
@@ -14,15 +16,15 @@ pub struct Report {
 
 #[derive(Clone, Debug)]
 struct Row {
-    /// In JSON; with its unit.
+    /// JSON key; includes the unit.
     key: &'static str,
-    /// In the table.
+    /// Label in the text table.
     label: &'static str,
-    figure: Figure,
+    metric: MetricValue,
 }
 
 #[derive(Clone, Debug)]
-enum Figure {
+enum MetricValue {
     Count(u64),
     Number { value: f64, decimals: usize },
     Text(String),
@@ -37,86 +39,101 @@ impl Report {
         }
     }
 
-    pub fn count(&mut self, key: &'static str, label: &'static str, count: u64) {
-        self.push(key, label, Figure::Count(count));
+    pub fn add_count(&mut self, key: &'static str, label: &'static str, add_count: u64) {
+        self.push(key, label, MetricValue::Count(add_count));
     }
 
-    pub fn number(&mut self, key: &'static str, label: &'static str, value: f64, decimals: usize) {
-        self.push(key, label, Figure::Number { value, decimals });
+    pub fn add_number(
+        &mut self,
+        key: &'static str,
+        label: &'static str,
+        value: f64,
+        decimals: usize,
+    ) {
+        self.push(key, label, MetricValue::Number { value, decimals });
     }
 
-    pub fn text(&mut self, key: &'static str, label: &'static str, text: impl Into<String>) {
-        self.push(key, label, Figure::Text(text.into()));
+    pub fn add_text(
+        &mut self,
+        key: &'static str,
+        label: &'static str,
+        add_text: impl Into<String>,
+    ) {
+        self.push(key, label, MetricValue::Text(add_text.into()));
     }
 
-    /// A count that is a problem unless it is 0.
-    pub fn fault(&mut self, key: &'static str, label: &'static str, count: u64) {
-        self.count(key, label, count);
+    /// Adds a count and, unless it is zero, records it as a problem too.
+    pub fn add_error_count(&mut self, key: &'static str, label: &'static str, count: u64) {
+        self.add_count(key, label, count);
         if count > 0 {
-            self.problem(format!("{label}: {count}"));
+            self.add_problem(format!("{label}: {count}"));
         }
     }
 
-    pub fn problem(&mut self, problem: impl Into<String>) {
-        self.problems.push(problem.into());
+    pub fn add_problem(&mut self, add_problem: impl Into<String>) {
+        self.problems.push(add_problem.into());
     }
 
-    /// The usual percentiles, in microseconds.
-    pub fn latency(&mut self, histogram: &Histogram) {
-        let shares = [
+    /// Adds the p50, p90, p99, p99.9 and maximum of a histogram of nanoseconds, in microseconds.
+    pub fn add_latency_percentiles(&mut self, histogram: &Histogram) {
+        let percentiles = [
             ("latency_p50_us", "latency p50, µs", 500),
             ("latency_p90_us", "latency p90, µs", 900),
             ("latency_p99_us", "latency p99, µs", 990),
             ("latency_p999_us", "latency p99.9, µs", 999),
         ];
-        for (key, label, share) in shares {
-            self.share(key, label, histogram, share);
+        for (key, label, per_mille) in percentiles {
+            self.add_percentile(key, label, histogram, per_mille);
         }
-        self.share("latency_max_us", "latency max, µs", histogram, 1_000);
+        self.add_percentile("latency_max_us", "latency max, µs", histogram, 1_000);
     }
 
-    /// What so many of a thousand do not exceed, in microseconds.
-    pub fn share(
+    /// Adds the quantile `per_mille / 1000` of a histogram of nanoseconds, in microseconds.
+    pub fn add_percentile(
         &mut self,
         key: &'static str,
         label: &'static str,
         histogram: &Histogram,
         per_mille: u64,
     ) {
-        let nanoseconds = histogram.per_mille(per_mille);
-        self.number(key, label, nanoseconds as f64 / 1e3, 1);
+        let nanoseconds = histogram.quantile(per_mille);
+        self.add_number(key, label, nanoseconds as f64 / 1e3, 1);
     }
 
-    pub fn is_sound(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         self.problems.is_empty()
     }
 
-    fn push(&mut self, key: &'static str, label: &'static str, figure: Figure) {
-        debug_assert!(self.rows.iter().all(|row| row.key != key), "{key} twice");
-        self.rows.push(Row { key, label, figure });
+    fn push(&mut self, key: &'static str, label: &'static str, metric: MetricValue) {
+        debug_assert!(
+            self.rows.iter().all(|row| row.key != key),
+            "duplicate report key {key}"
+        );
+        self.rows.push(Row { key, label, metric });
     }
 
     pub fn to_json(&self) -> String {
         let mut object = Map::new();
         object.insert("scenario".to_owned(), json!(self.scenario));
         for row in &self.rows {
-            object.insert(row.key.to_owned(), row.figure.to_json());
+            object.insert(row.key.to_owned(), row.metric.to_json());
         }
         object.insert("problems".to_owned(), json!(self.problems));
         json!(object).to_string()
     }
 
-    /// Two aligned columns, and the problems below.
+    /// Renders the metrics in two aligned columns, followed by the problems.
     pub fn to_table(&self) -> String {
-        let shown: Vec<_> = self.rows.iter().map(|row| row.figure.shown()).collect();
-        let chars = |text: &str| text.chars().count();
-        let labels = self.rows.iter().map(|row| chars(row.label)).max();
-        let figures = shown.iter().map(|text| chars(text)).max();
-        let (left, right) = (labels.unwrap_or_default(), figures.unwrap_or_default());
+        let formatted: Vec<_> = self.rows.iter().map(|row| row.metric.to_text()).collect();
+        let char_count = |text: &str| text.chars().count();
+        let max_label = self.rows.iter().map(|row| char_count(row.label)).max();
+        let max_value = formatted.iter().map(|text| char_count(text)).max();
+        let (label_width, value_width) =
+            (max_label.unwrap_or_default(), max_value.unwrap_or_default());
         let mut table = format!("{}\n", self.scenario);
-        for (row, text) in self.rows.iter().zip(&shown) {
-            // Writing to a string does not fail.
-            let _ = writeln!(table, "  {:left$}  {text:>right$}", row.label);
+        for (row, text) in self.rows.iter().zip(&formatted) {
+            // Writing to a `String` cannot fail.
+            let _ = writeln!(table, "  {:label_width$}  {text:>value_width$}", row.label);
         }
         for problem in &self.problems {
             let _ = writeln!(table, "problem: {problem}");
@@ -125,7 +142,7 @@ impl Report {
     }
 }
 
-impl Figure {
+impl MetricValue {
     fn to_json(&self) -> serde_json::Value {
         match self {
             Self::Count(count) => json!(count),
@@ -134,30 +151,30 @@ impl Figure {
         }
     }
 
-    fn shown(&self) -> String {
+    fn to_text(&self) -> String {
         match self {
-            Self::Count(count) => grouped(&count.to_string()),
-            Self::Number { value, decimals } => grouped(&format!("{value:.decimals$}")),
+            Self::Count(count) => group_thousands(&count.to_string()),
+            Self::Number { value, decimals } => group_thousands(&format!("{value:.decimals$}")),
             Self::Text(text) => text.clone(),
         }
     }
 }
 
-/// A comma between thousands.
-fn grouped(number: &str) -> String {
-    let (whole, fraction) = match number.split_once('.') {
-        Some((whole, fraction)) => (whole, Some(fraction)),
+/// Inserts thousands separators into a formatted number.
+fn group_thousands(number: &str) -> String {
+    let (integer, fraction) = match number.split_once('.') {
+        Some((integer, fraction)) => (integer, Some(fraction)),
         None => (number, None),
     };
-    let digits = whole.trim_start_matches('-').len();
+    let digits = integer.trim_start_matches('-').len();
     let mut text = String::new();
-    for (at, character) in whole.trim_start_matches('-').chars().enumerate() {
-        if at > 0 && (digits - at).is_multiple_of(3) {
+    for (index, character) in integer.trim_start_matches('-').chars().enumerate() {
+        if index > 0 && (digits - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(character);
     }
-    let sign = if whole.starts_with('-') { "-" } else { "" };
+    let sign = if integer.starts_with('-') { "-" } else { "" };
     match fraction {
         Some(fraction) => format!("{sign}{text}.{fraction}"),
         None => format!("{sign}{text}"),
@@ -170,28 +187,28 @@ mod tests {
 
     use super::*;
 
-    fn report() -> Report {
+    fn example_report() -> Report {
         let mut report = Report::new("fan-in");
-        report.count("delivered", "delivered", 1_234_567);
-        report.number("rate_per_s", "per second", 1234.56, 1);
-        report.text("mqtt", "MQTT", "3.1.1");
-        report.fault("lost", "lost", 0);
+        report.add_count("delivered", "delivered", 1_234_567);
+        report.add_number("rate_per_s", "per second", 1234.56, 1);
+        report.add_text("mqtt", "MQTT", "3.1.1");
+        report.add_error_count("lost", "lost", 0);
         report
     }
 
     #[test]
-    fn the_table_is_aligned() {
+    fn table_is_aligned() {
         let expected = "fan-in\n  \
                         delivered   1,234,567\n  \
                         per second    1,234.6\n  \
                         MQTT            3.1.1\n  \
                         lost                0\n";
-        assert_eq!(report().to_table(), expected);
+        assert_eq!(example_report().to_table(), expected);
     }
 
     #[test]
     fn json_is_one_object_with_numbers() {
-        let json = report().to_json();
+        let json = example_report().to_json();
         assert!(!json.contains('\n'));
         let value: serde_json::Value = serde_json::from_str(&json).unwrap();
         let expected = json!({
@@ -206,11 +223,11 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_a_problem() {
-        let mut report = report();
-        assert!(report.is_sound());
-        report.fault("duplicated", "duplicated", 2);
-        assert!(!report.is_sound());
+    fn nonzero_error_count_fails_report() {
+        let mut report = example_report();
+        assert!(report.is_success());
+        report.add_error_count("duplicated", "duplicated", 2);
+        assert!(!report.is_success());
         assert!(report.to_table().ends_with("problem: duplicated: 2\n"));
         assert!(
             report
@@ -222,14 +239,14 @@ mod tests {
     #[test]
     fn thousands_are_grouped() {
         let numbers = ["0", "999", "1000", "-1234567.89", "-999"];
-        let shown = numbers.map(grouped);
-        assert_eq!(shown, ["0", "999", "1,000", "-1,234,567.89", "-999"]);
+        let formatted = numbers.map(group_thousands);
+        assert_eq!(formatted, ["0", "999", "1,000", "-1,234,567.89", "-999"]);
     }
 
     #[test]
-    fn what_is_no_number_is_null() {
+    fn nan_is_null_in_json() {
         let mut report = Report::new("x");
-        report.number("ratio", "ratio", f64::NAN, 1);
+        report.add_number("ratio", "ratio", f64::NAN, 1);
         assert!(report.to_json().contains("\"ratio\":null"));
     }
 }

@@ -1,81 +1,83 @@
-//! Tells loss, duplicates and order from the numbers that arrive.
+//! Detects lost, duplicated and reordered messages from the sequence numbers that one subscriber
+//! receives from one publisher.
 
 use std::ops::Range;
 
-/// What one arrival says.
+/// How a received message relates to those received before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
     InOrder,
-    /// After one that was published later.
-    Late,
+    /// Received after a message that was published later.
+    OutOfOrder,
     Duplicate,
 }
 
-/// For a subscriber that gets all that one publisher sends.
+/// Tracks a subscriber that should receive every message of a publisher.
 #[derive(Clone, Debug, Default)]
-pub struct CompleteTrack {
-    next: u32,
-    /// Skipped so far; ascending, none empty.
+pub struct CompleteTracker {
+    next_expected: u32,
+    /// Ranges of sequence numbers skipped so far; ascending and non-empty.
     missing: Vec<Range<u32>>,
 }
 
-/// For a subscriber that gets some of what one publisher sends.
+/// Tracks a subscriber that receives only some of a publisher's messages. It can check the order
+/// but cannot detect loss.
 #[derive(Clone, Debug, Default)]
-pub struct SparseTrack {
+pub struct SparseTracker {
     last: Option<u32>,
 }
 
-impl CompleteTrack {
+impl CompleteTracker {
     #[inline]
     pub fn on_arrival(&mut self, sequence: u32) -> Arrival {
-        if sequence == self.next {
-            self.next += 1;
+        if sequence == self.next_expected {
+            self.next_expected += 1;
             return Arrival::InOrder;
         }
-        if sequence > self.next {
-            self.missing.push(self.next..sequence);
-            self.next = sequence + 1;
+        if sequence > self.next_expected {
+            self.missing.push(self.next_expected..sequence);
+            self.next_expected = sequence + 1;
             return Arrival::InOrder;
         }
-        match self.fill(sequence) {
-            true => Arrival::Late,
+        match self.remove_missing(sequence) {
+            true => Arrival::OutOfOrder,
             false => Arrival::Duplicate,
         }
     }
 
-    /// Whether the number was missing.
-    fn fill(&mut self, sequence: u32) -> bool {
-        let at = self.missing.partition_point(|gap| gap.end <= sequence);
-        let Some(gap) = self.missing.get_mut(at) else {
+    /// Removes `sequence` from the missing ranges. Returns whether it was missing.
+    fn remove_missing(&mut self, sequence: u32) -> bool {
+        let index = self.missing.partition_point(|gap| gap.end <= sequence);
+        let Some(gap) = self.missing.get_mut(index) else {
             return false;
         };
         if !gap.contains(&sequence) {
             return false;
         }
-        let after = sequence + 1..gap.end;
+        let gap_tail = sequence + 1..gap.end;
         gap.end = sequence;
-        if !after.is_empty() {
-            self.missing.insert(at + 1, after);
+        if !gap_tail.is_empty() {
+            self.missing.insert(index + 1, gap_tail);
         }
-        if self.missing[at].is_empty() {
-            self.missing.remove(at);
+        if self.missing[index].is_empty() {
+            self.missing.remove(index);
         }
         true
     }
 
-    /// How many of those published never came.
+    /// Returns how many of the `published` messages have not been received.
     pub fn lost(&self, published: u32) -> u64 {
-        let inside: u64 = self.missing.iter().map(|gap| gap.len() as u64).sum();
-        inside + u64::from(published.saturating_sub(self.next))
+        let in_gaps: u64 = self.missing.iter().map(|gap| gap.len() as u64).sum();
+        in_gaps + u64::from(published.saturating_sub(self.next_expected))
     }
 }
 
-impl SparseTrack {
+impl SparseTracker {
     #[inline]
     pub fn on_arrival(&mut self, sequence: u32) -> Arrival {
         match self.last {
             Some(last) if sequence == last => return Arrival::Duplicate,
-            Some(last) if sequence < last => return Arrival::Late,
+            Some(last) if sequence < last => return Arrival::OutOfOrder,
             _ => self.last = Some(sequence),
         }
         Arrival::InOrder
@@ -84,52 +86,59 @@ impl SparseTrack {
 
 #[cfg(test)]
 mod tests {
-    use super::Arrival::{Duplicate, InOrder, Late};
+    use super::Arrival::{Duplicate, InOrder, OutOfOrder};
     use super::*;
 
-    fn arrivals(track: &mut CompleteTrack, sequences: &[u32]) -> Vec<Arrival> {
-        let arrive = |sequence: &u32| track.on_arrival(*sequence);
-        sequences.iter().map(arrive).collect()
+    fn receive_all(tracker: &mut CompleteTracker, sequences: &[u32]) -> Vec<Arrival> {
+        let receive = |sequence: &u32| tracker.on_arrival(*sequence);
+        sequences.iter().map(receive).collect()
     }
 
     #[test]
-    fn all_in_order_is_no_fault() {
-        let mut track = CompleteTrack::default();
-        assert_eq!(arrivals(&mut track, &[0, 1, 2]), [InOrder; 3]);
-        assert_eq!(track.lost(3), 0);
+    fn in_order_messages_report_no_loss() {
+        let mut tracker = CompleteTracker::default();
+        assert_eq!(receive_all(&mut tracker, &[0, 1, 2]), [InOrder; 3]);
+        assert_eq!(tracker.lost(3), 0);
     }
 
     #[test]
-    fn gaps_and_a_missing_end_are_lost() {
-        let mut track = CompleteTrack::default();
-        assert_eq!(arrivals(&mut track, &[1, 4]), [InOrder; 2]);
-        assert_eq!(track.lost(5), 3);
-        assert_eq!(track.lost(7), 5);
-        assert_eq!(CompleteTrack::default().lost(2), 2);
+    fn gaps_and_missing_tail_count_as_lost() {
+        let mut tracker = CompleteTracker::default();
+        assert_eq!(receive_all(&mut tracker, &[1, 4]), [InOrder; 2]);
+        assert_eq!(tracker.lost(5), 3);
+        assert_eq!(tracker.lost(7), 5);
+        assert_eq!(CompleteTracker::default().lost(2), 2);
     }
 
     #[test]
-    fn what_comes_late_is_out_of_order_and_not_lost() {
-        let mut track = CompleteTrack::default();
-        let seen = arrivals(&mut track, &[0, 5, 3, 1, 2, 4]);
-        assert_eq!(seen, [InOrder, InOrder, Late, Late, Late, Late]);
-        assert_eq!(track.lost(6), 0);
-        assert!(track.missing.is_empty());
+    fn late_message_is_out_of_order_not_lost() {
+        let mut tracker = CompleteTracker::default();
+        let arrivals = receive_all(&mut tracker, &[0, 5, 3, 1, 2, 4]);
+        assert_eq!(
+            arrivals,
+            [
+                InOrder, InOrder, OutOfOrder, OutOfOrder, OutOfOrder, OutOfOrder
+            ]
+        );
+        assert_eq!(tracker.lost(6), 0);
+        assert!(tracker.missing.is_empty());
     }
 
     #[test]
-    fn what_comes_twice_is_a_duplicate_however_it_came_first() {
-        let mut track = CompleteTrack::default();
-        let seen = arrivals(&mut track, &[0, 0, 3, 1, 1, 3]);
-        let expected = [InOrder, Duplicate, InOrder, Late, Duplicate, Duplicate];
-        assert_eq!(seen, expected);
-        assert_eq!(track.lost(4), 1);
+    fn repeat_of_in_order_or_late_message_is_duplicate() {
+        let mut tracker = CompleteTracker::default();
+        let arrivals = receive_all(&mut tracker, &[0, 0, 3, 1, 1, 3]);
+        let expected = [
+            InOrder, Duplicate, InOrder, OutOfOrder, Duplicate, Duplicate,
+        ];
+        assert_eq!(arrivals, expected);
+        assert_eq!(tracker.lost(4), 1);
     }
 
     #[test]
-    fn a_sparse_track_only_ascends() {
-        let mut track = SparseTrack::default();
-        let seen = [3, 9, 9, 4, 10].map(|sequence| track.on_arrival(sequence));
-        assert_eq!(seen, [InOrder, InOrder, Duplicate, Late, InOrder]);
+    fn sparse_tracker_allows_gaps_but_checks_order() {
+        let mut tracker = SparseTracker::default();
+        let arrivals = [3, 9, 9, 4, 10].map(|sequence| tracker.on_arrival(sequence));
+        assert_eq!(arrivals, [InOrder, InOrder, Duplicate, OutOfOrder, InOrder]);
     }
 }

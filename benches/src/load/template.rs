@@ -1,26 +1,31 @@
+//! Pre-encoded PUBLISH packets, so that sending a message costs the load generator only a copy.
+
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::PublishHead;
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::version::Version;
 
-use super::stamp::Stamp;
+use super::payload_header::PayloadHeader;
 
 const PADDING: u8 = b'.';
 
-/// A PUBLISH that is encoded once and then copied, with another stamp each time.
+/// A PUBLISH that is encoded once. Each copy gets its own packet ID and payload header.
 #[derive(Clone, Debug)]
 pub struct PublishTemplate {
     frame: Vec<u8>,
-    packet_id_at: usize,
-    stamp_at: usize,
+    packet_id_offset: usize,
+    header_offset: usize,
     qos: QoS,
 }
 
 impl PublishTemplate {
     /// # Panics
-    /// If the payload has no room for a stamp.
+    /// If `payload_bytes` is too small for a `PayloadHeader`.
     pub fn new(version: Version, qos: QoS, topic: &str, payload_bytes: usize) -> Self {
-        assert!(payload_bytes >= Stamp::BYTES, "{payload_bytes} bytes");
+        assert!(
+            payload_bytes >= PayloadHeader::BYTES,
+            "payload of {payload_bytes} bytes is too small for the header"
+        );
         let head = PublishHead {
             version,
             duplicate: false,
@@ -36,14 +41,14 @@ impl PublishTemplate {
         };
         let mut frame = Vec::with_capacity(head.packet_bytes());
         head.write(&mut frame);
-        let stamp_at = frame.len();
-        frame.resize(stamp_at + payload_bytes, PADDING);
-        // Behind the packet id stands the length of no properties, which is one byte.
-        let packet_id_at = stamp_at - usize::from(version.is_5()) - 2;
+        let header_offset = frame.len();
+        frame.resize(header_offset + payload_bytes, PADDING);
+        // In MQTT 5, a one-byte property length of 0 lies between the packet ID and the payload.
+        let packet_id_offset = header_offset - usize::from(version.is_v5()) - 2;
         Self {
             frame,
-            packet_id_at,
-            stamp_at,
+            packet_id_offset,
+            header_offset,
             qos,
         }
     }
@@ -52,16 +57,17 @@ impl PublishTemplate {
         self.qos
     }
 
-    /// Appends the frame. The packet id is there exactly when the QoS is above 0.
-    pub fn write(&self, packet_id: Option<PacketId>, stamp: Stamp, out: &mut Vec<u8>) {
+    /// Appends a copy of the packet to `out`. `packet_id` must be `Some` exactly when the QoS is
+    /// above 0.
+    pub fn write(&self, packet_id: Option<PacketId>, header: PayloadHeader, out: &mut Vec<u8>) {
         debug_assert_eq!(packet_id.is_some(), self.qos != QoS::AtMostOnce);
         let start = out.len();
         out.extend_from_slice(&self.frame);
         let frame = &mut out[start..];
         if let Some(id) = packet_id {
-            frame[self.packet_id_at..][..2].copy_from_slice(&id.get().to_be_bytes());
+            frame[self.packet_id_offset..][..2].copy_from_slice(&id.get().to_be_bytes());
         }
-        frame[self.stamp_at..][..Stamp::BYTES].copy_from_slice(&stamp.to_bytes());
+        frame[self.header_offset..][..PayloadHeader::BYTES].copy_from_slice(&header.to_bytes());
     }
 }
 
@@ -73,14 +79,14 @@ mod tests {
 
     use super::*;
 
-    const STAMP: Stamp = Stamp {
+    const HEADER: PayloadHeader = PayloadHeader {
         publisher: 7,
         sequence: 9,
         sent_ns: 11,
     };
 
     #[test]
-    fn each_copy_decodes_to_what_was_put_in() {
+    fn copies_decode_to_original_fields() {
         for version in [Version::V3_1_1, Version::V5] {
             for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
                 for payload_bytes in [16, 100, 200, 20_000] {
@@ -94,18 +100,18 @@ mod tests {
         let template = PublishTemplate::new(version, qos, "a/b", payload_bytes);
         let id = PacketId::new(0x1234).filter(|_| qos != QoS::AtMostOnce);
         let mut out = b"before".to_vec();
-        template.write(id, STAMP, &mut out);
-        let Ok(Split::Whole { frame, bytes }) = split(&out[6..], usize::MAX) else {
-            panic!("no whole frame");
+        template.write(id, HEADER, &mut out);
+        let Ok(Split::Complete { frame, bytes }) = split(&out[6..], usize::MAX) else {
+            panic!("expected a complete frame");
         };
         assert_eq!(bytes, out.len() - 6);
         let Ok(Packet::Publish(publish)) = decode(version, frame) else {
-            panic!("no PUBLISH");
+            panic!("expected a PUBLISH");
         };
         assert_eq!((publish.topic, publish.qos), ("a/b", qos));
         assert_eq!(publish.packet_id, id);
         assert_eq!(publish.payload.len(), payload_bytes);
-        assert_eq!(Stamp::from_payload(publish.payload), Some(STAMP));
+        assert_eq!(PayloadHeader::from_payload(publish.payload), Some(HEADER));
         assert!(publish.payload[16..].iter().all(|byte| *byte == PADDING));
     }
 }

@@ -1,31 +1,32 @@
-//! The bounds that hold for every method.
+//! Limits on data size and number of challenges, applied to every enhanced authentication method.
 
 use super::method::{Exchange, Refusal, Step};
 
-/// Far more than a method of passwords needs; enough for a certificate or a ticket.
+/// Maximum authentication data per step. Far more than a password-based method needs, and enough
+/// for a certificate or a ticket.
 pub(super) const MAX_DATA_BYTES: usize = 16 * 1024;
-/// How often a client may be asked.
+/// Maximum number of challenges in one authentication.
 pub(super) const MAX_CHALLENGES: usize = 8;
 
-/// An exchange that ends in time, whatever its method does.
+/// Wraps a method's exchange to enforce the limits on each further step.
 #[derive(Debug)]
 struct Bounded {
     inner: Box<dyn Exchange>,
     challenges_left: usize,
 }
 
-/// Takes the first step under the bounds, and has the others taken under them.
-pub(super) fn begin(first: &[u8], begin: impl FnOnce(&[u8]) -> Step) -> Step {
-    step(first, MAX_CHALLENGES, begin)
+/// Runs the first step within the limits, and wraps the exchange so that they apply to later steps.
+pub(super) fn first_step(initial_data: &[u8], first_step: impl FnOnce(&[u8]) -> Step) -> Step {
+    bounded_step(initial_data, MAX_CHALLENGES, first_step)
 }
 
-fn step(data: &[u8], challenges_left: usize, take: impl FnOnce(&[u8]) -> Step) -> Step {
+fn bounded_step(data: &[u8], challenges_left: usize, run_step: impl FnOnce(&[u8]) -> Step) -> Step {
     if data.len() > MAX_DATA_BYTES {
         return Step::Refused(Refusal::TooLong {
             limit: MAX_DATA_BYTES,
         });
     }
-    match (take(data), challenges_left.checked_sub(1)) {
+    match (run_step(data), challenges_left.checked_sub(1)) {
         (Step::Challenge { data, next }, Some(challenges_left)) => Step::Challenge {
             data,
             next: Box::new(Bounded {
@@ -36,13 +37,13 @@ fn step(data: &[u8], challenges_left: usize, take: impl FnOnce(&[u8]) -> Step) -
         (Step::Challenge { .. }, None) => Step::Refused(Refusal::TooManySteps {
             limit: MAX_CHALLENGES,
         }),
-        (end, _) => end,
+        (outcome, _) => outcome,
     }
 }
 
 impl Exchange for Bounded {
     fn advance(self: Box<Self>, data: &[u8]) -> Step {
-        step(data, self.challenges_left, |data| self.inner.advance(data))
+        bounded_step(data, self.challenges_left, |data| self.inner.advance(data))
     }
 }
 
@@ -50,11 +51,11 @@ impl Exchange for Bounded {
 mod tests {
     use super::*;
 
-    /// Asks for ever.
+    /// An exchange that answers everything with another challenge.
     #[derive(Debug)]
-    struct Curious;
+    struct EndlessExchange;
 
-    impl Exchange for Curious {
+    impl Exchange for EndlessExchange {
         fn advance(self: Box<Self>, _: &[u8]) -> Step {
             Step::Challenge {
                 data: Vec::new(),
@@ -63,13 +64,13 @@ mod tests {
         }
     }
 
-    fn ask(_: &[u8]) -> Step {
-        Box::new(Curious).advance(b"")
+    fn endless_challenge(_: &[u8]) -> Step {
+        Box::new(EndlessExchange).advance(b"")
     }
 
     #[test]
-    fn nobody_is_asked_for_ever() {
-        let mut step = begin(b"", ask);
+    fn number_of_challenges_is_limited() {
+        let mut step = first_step(b"", endless_challenge);
         let mut challenges = 0;
         while let Step::Challenge { next, .. } = step {
             challenges += 1;
@@ -83,17 +84,17 @@ mod tests {
     }
 
     #[test]
-    fn nobody_says_more_than_fits() {
+    fn oversized_data_is_refused_at_any_step() {
         let limit = MAX_DATA_BYTES;
-        let fits = vec![0; limit];
+        let at_limit = vec![0; limit];
         let too_long = vec![0; limit + 1];
         let is_too_long = |step: Step| matches!(step, Step::Refused(refusal) if refusal == Refusal::TooLong { limit });
-        assert!(is_too_long(begin(&too_long, ask)));
-        let Step::Challenge { next, .. } = begin(&fits, ask) else {
-            panic!("it fits");
+        assert!(is_too_long(first_step(&too_long, endless_challenge)));
+        let Step::Challenge { next, .. } = first_step(&at_limit, endless_challenge) else {
+            panic!("data at the size limit should be accepted");
         };
-        let Step::Challenge { next, .. } = next.advance(&fits) else {
-            panic!("it fits");
+        let Step::Challenge { next, .. } = next.advance(&at_limit) else {
+            panic!("data at the size limit should be accepted");
         };
         assert!(is_too_long(next.advance(&too_long)));
     }

@@ -1,11 +1,12 @@
-//! What is kept of a password: enough to check one, not enough to be one.
+//! Salted SCRAM keys (RFC 5802), stored in place of a password. They can verify a password or a
+//! client proof, but are not enough to log in.
 
 use std::fmt;
 use std::num::NonZeroU32;
 
 use ring::pbkdf2;
 
-use super::digest::{DIGEST_BYTES, Digest, hmac, is_same, sha256};
+use super::digest::{DIGEST_BYTES, Digest, constant_time_eq, hmac, sha256};
 
 #[derive(Clone)]
 pub(super) struct Credentials {
@@ -15,7 +16,8 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// Slow on purpose, in proportion to the iterations: not for a reactor's thread.
+    /// Derives the keys with PBKDF2. Deliberately slow, in proportion to `iterations`: do not call
+    /// it on a reactor thread.
     pub(super) fn derive(password: &[u8], salt: &[u8], iterations: NonZeroU32) -> Self {
         let mut salted_password = [0; DIGEST_BYTES];
         let algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
@@ -27,29 +29,31 @@ impl Credentials {
         }
     }
 
-    /// As slow.
-    pub(super) fn are_of(&self, password: &[u8], iterations: NonZeroU32) -> bool {
+    /// Whether the keys were derived from `password`. As slow as `derive`.
+    pub(super) fn verify_password(&self, password: &[u8], iterations: NonZeroU32) -> bool {
         let derived = Self::derive(password, &self.salt, iterations);
-        is_same(&derived.stored_key, &self.stored_key)
+        constant_time_eq(&derived.stored_key, &self.stored_key)
     }
 
-    /// Whether the proof is of who knows the password, and of this very exchange.
-    pub(super) fn prove(&self, proof: &Digest, message: &[u8]) -> bool {
-        let signature = hmac(&self.stored_key, message);
+    /// Whether the SCRAM client proof was computed from the right password for `auth_message`,
+    /// which is unique to one exchange.
+    pub(super) fn verify_proof(&self, proof: &Digest, auth_message: &[u8]) -> bool {
+        let signature = hmac(&self.stored_key, auth_message);
         let mut client_key = *proof;
         for (byte, mask) in client_key.iter_mut().zip(signature) {
             *byte ^= mask;
         }
-        is_same(&sha256(&client_key), &self.stored_key)
+        constant_time_eq(&sha256(&client_key), &self.stored_key)
     }
 
-    /// Shows the client that we know of its password.
-    pub(super) fn server_signature(&self, message: &[u8]) -> Digest {
-        hmac(&self.server_key, message)
+    /// The SCRAM server signature, which proves to the client that the server holds its
+    /// credentials.
+    pub(super) fn server_signature(&self, auth_message: &[u8]) -> Digest {
+        hmac(&self.server_key, auth_message)
     }
 }
 
-/// With these keys passwords are guessed offline, and servers impersonated.
+/// Hides the keys, which would allow offline password guessing and server impersonation.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").finish_non_exhaustive()

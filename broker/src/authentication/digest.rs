@@ -1,5 +1,4 @@
-//! The two functions that everything here is made of, and a comparison whose time says
-//! nothing about what it compares.
+//! SHA-256, HMAC-SHA-256 and constant-time digest comparison, for password and SCRAM verification.
 
 use ring::{digest, hmac};
 
@@ -7,16 +6,16 @@ pub(super) const DIGEST_BYTES: usize = 32;
 pub(super) type Digest = [u8; DIGEST_BYTES];
 
 pub(super) fn sha256(data: &[u8]) -> Digest {
-    digest_of(digest::digest(&digest::SHA256, data).as_ref())
+    to_digest(digest::digest(&digest::SHA256, data).as_ref())
 }
 
 pub(super) fn hmac(key: &[u8], data: &[u8]) -> Digest {
-    digest_of(sign(key, data).as_ref())
+    to_digest(sign(key, data).as_ref())
 }
 
-/// Compares codes made with both as keys: ring compares codes in constant time, and
-/// whose codes are the same are the same.
-pub(super) fn is_same(left: &Digest, right: &Digest) -> bool {
+/// Compares two digests in constant time. ring compares HMAC tags in constant time, so each digest
+/// is used as an HMAC key and the tags are compared: equal tags imply equal keys.
+pub(super) fn constant_time_eq(left: &Digest, right: &Digest) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, left);
     hmac::verify(&key, b"", sign(right, b"").as_ref()).is_ok()
 }
@@ -25,7 +24,7 @@ fn sign(key: &[u8], data: &[u8]) -> hmac::Tag {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), data)
 }
 
-fn digest_of(bytes: &[u8]) -> Digest {
+fn to_digest(bytes: &[u8]) -> Digest {
     let mut digest = [0; DIGEST_BYTES];
     digest.copy_from_slice(bytes);
     digest
@@ -36,13 +35,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bit_counts() {
+    fn comparison_detects_any_flipped_bit() {
         let digest = sha256(b"abc");
-        assert!(is_same(&digest, &digest.clone()));
+        assert!(constant_time_eq(&digest, &digest.clone()));
         for bit in 0..DIGEST_BYTES * 8 {
-            let mut other = digest;
-            other[bit / 8] ^= 1 << (bit % 8);
-            assert!(!is_same(&digest, &other), "bit {bit}");
+            let mut flipped = digest;
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(!constant_time_eq(&digest, &flipped), "bit {bit}");
         }
     }
 }

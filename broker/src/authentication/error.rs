@@ -1,4 +1,5 @@
-//! What can be wrong with users. None of it repeats a salt, a key or a password.
+//! Errors from reading the user file and generating its lines. No message contains a salt, a key or
+//! a password.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,101 +7,101 @@ use std::path::PathBuf;
 use thiserror::Error;
 
 use super::password::{MAX_NAME_BYTES, MAX_PASSWORD_BYTES};
-use super::user_line::{ITERATIONS, SALT_BYTES};
+use super::user_line::{ITERATIONS_RANGE, SALT_BYTES_RANGE};
 
-/// Why the users are not known. Those that were known before still are.
+/// Why the user file could not be loaded. After a failed reload, the previous users stay in effect.
 #[derive(Debug, Error)]
 pub enum UserFileError {
     #[error(
-        "the users in {path:?} cannot be read: {source}; see to it that the file is there, is \
-         text, and may be read by the broker's user"
+        "cannot read user file {path:?}: {source}; check that it exists, is text and is \
+         readable by the broker's user"
     )]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{path:?}, line {line}: {fault}")]
+    #[error("{path:?}, line {line}: {error}")]
     Line {
         path: PathBuf,
         line: usize,
-        fault: LineFault,
+        error: LineError,
     },
     #[error(
-        "there are no users in {path:?}: add a line for each; to let everybody in, leave the \
-         file out of the configuration"
+        "user file {path:?} contains no users; add a line for each user, or remove the file from \
+         the configuration to allow all clients"
     )]
     Empty { path: PathBuf },
 }
 
-/// What is wrong with a line of the user file.
+/// Why a line of the user file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum LineFault {
+pub enum LineError {
     #[error(
-        "it has {found} fields and not 5, as in `user:salt:iterations:stored-key:server-key`; \
-         make the line anew"
+        "expected 5 fields (`user:salt:iterations:stored-key:server-key`), found {found}; \
+         regenerate the line"
     )]
-    Fields { found: usize },
-    #[error("the user name {0}; make the line anew with another one")]
-    Name(TextFault),
-    #[error("there is a line for this user already; leave one of them")]
-    Twice,
-    #[error("the {0} is no base64; make the line anew")]
+    FieldCount { found: usize },
+    #[error("the user name {0}; regenerate the line with a different name")]
+    Name(TextError),
+    #[error("duplicate user; keep only one line per user")]
+    DuplicateUser,
+    #[error("the {0} is not valid base64; regenerate the line")]
     Base64(&'static str),
     #[error(
-        "the salt has {found} bytes and not {} to {}; make the line anew",
-        SALT_BYTES.start(),
-        SALT_BYTES.end()
+        "the salt is {found} bytes long, expected {} to {}; regenerate the line",
+        SALT_BYTES_RANGE.start(),
+        SALT_BYTES_RANGE.end()
     )]
-    Salt { found: usize },
-    #[error("the {field} has {found} bytes and not 32, as with SHA-256; make the line anew")]
-    Key { field: &'static str, found: usize },
+    SaltLength { found: usize },
+    #[error("the {field} is {found} bytes long, expected 32 (SHA-256); regenerate the line")]
+    KeyLength { field: &'static str, found: usize },
     #[error(
-        "the iterations are not a number from {} to {}; make the line anew",
-        ITERATIONS.start(),
-        ITERATIONS.end()
+        "the iteration count must be a number from {} to {}; regenerate the line",
+        ITERATIONS_RANGE.start(),
+        ITERATIONS_RANGE.end()
     )]
     Iterations,
     #[error(
-        "it has {found} iterations, and the lines before it have {wanted}: they must be the \
-         same in the whole file, or they tell strangers which users there are; make the line \
-         anew with {wanted}"
+        "the iteration count is {found}, but earlier lines use {expected}; all lines must use the \
+         same count, or clients could tell which users exist; regenerate the line with \
+         {expected} iterations"
     )]
-    OtherIterations { found: u32, wanted: u32 },
+    IterationsMismatch { found: u32, expected: u32 },
     #[error(
-        "its salt has {found} bytes, and those of the lines before it have {wanted}: they must \
-         be as long in the whole file, or they tell strangers which users there are; make the \
-         line anew"
+        "the salt is {found} bytes long, but earlier lines use {expected}; all salts must have \
+         the same length, or clients could tell which users exist; regenerate the line"
     )]
-    OtherSalt { found: usize, wanted: usize },
+    SaltLengthMismatch { found: usize, expected: usize },
 }
 
-/// Why no line is made for a user.
+/// Why a user file line could not be generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum UserLineError {
-    #[error("the user name {0}; choose another one")]
-    Name(TextFault),
-    #[error("the password {0}; choose another one")]
-    Password(TextFault),
+    #[error("the user name {0}; choose a different one")]
+    Name(TextError),
+    #[error("the password {0}; choose a different one")]
+    Password(TextError),
     #[error(
-        "{found} iterations are not from {} to {}; 4096 is what most clients expect",
-        ITERATIONS.start(),
-        ITERATIONS.end()
+        "the iteration count must be from {} to {}, not {found}; most clients expect 4096",
+        ITERATIONS_RANGE.start(),
+        ITERATIONS_RANGE.end()
     )]
     Iterations { found: u32 },
-    #[error("the system has no random numbers")]
-    NoRandom,
+    #[error("the system's random number generator failed")]
+    RandomUnavailable,
 }
 
-/// What is wrong with a user name or a password.
+/// Why a user name or password is invalid. Each message completes "the user name ..." or "the
+/// password ...".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum TextFault {
+pub enum TextError {
     #[error("is empty")]
     Empty,
     #[error("is longer than {MAX_NAME_BYTES} bytes")]
-    LongName,
+    NameTooLong,
     #[error("is longer than {MAX_PASSWORD_BYTES} bytes")]
-    LongPassword,
-    #[error("has other characters than the letters, digits, signs and spaces of ASCII")]
-    NotPlain,
-    #[error("begins with `#`, as comments do")]
-    Comment,
-    #[error("has a `:`, which separates the fields of the file")]
-    Colon,
+    PasswordTooLong,
+    #[error("contains characters other than printable ASCII")]
+    NotPrintableAscii,
+    #[error("starts with `#`, which marks a comment in the user file")]
+    StartsWithHash,
+    #[error("contains `:`, which separates fields in the user file")]
+    ContainsColon,
 }

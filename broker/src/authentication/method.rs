@@ -1,4 +1,5 @@
-//! What every method of enhanced authentication has in common.
+//! The interface of MQTT 5 enhanced authentication methods: challenge-response state machines
+//! without I/O.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,29 +7,30 @@ use std::sync::Arc;
 use quorate_mqtt::reason::ReasonCode;
 use thiserror::Error;
 
-/// A way to show who one is, in any number of steps.
+/// An authentication method with any number of steps.
 pub(crate) trait Method: Send + Sync {
-    /// As clients call it.
+    /// The name that clients send in the Authentication Method property.
     fn name(&self) -> &'static str;
 
-    /// Takes the client's first words, which may be none. `nonce` are fresh printable
-    /// letters without a comma that nobody can guess.
-    fn begin(&self, first: &[u8], nonce: &str) -> Step;
+    /// Handles the authentication data that starts an exchange, which may be empty. `nonce` must be
+    /// fresh, unpredictable, printable and free of commas.
+    fn begin(&self, initial_data: &[u8], nonce: &str) -> Step;
 }
 
-/// An authentication that waits for the client. Each step uses it up, so what is over
-/// cannot go on. What it shows of itself holds no secret.
+/// An authentication waiting for the client's next response. `advance` consumes it, so a finished
+/// exchange cannot continue. Its `Debug` output must not contain secrets.
 pub(crate) trait Exchange: fmt::Debug + Send {
     fn advance(self: Box<Self>, data: &[u8]) -> Step;
 }
 
+/// The outcome of one authentication step.
 pub(crate) enum Step {
-    /// The client has to answer that.
+    /// Send `data` to the client and pass its response to `next`.
     Challenge {
         data: Vec<u8>,
         next: Box<dyn Exchange>,
     },
-    /// It is that user. The data are for the client to see who it talks to.
+    /// The client is authenticated as `user`. `data` lets the client authenticate the server.
     Granted {
         data: Vec<u8>,
         user: Arc<str>,
@@ -36,26 +38,26 @@ pub(crate) enum Step {
     Refused(Refusal),
 }
 
-/// Why nobody is let in. The text is for the log: clients get the reason code alone,
-/// which does not tell a wrong password from a user that there is not.
+/// Why authentication failed. The message is only logged: clients get just the reason code, which
+/// does not distinguish a wrong password from an unknown user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(crate) enum Refusal {
-    #[error("the authentication method is not known")]
+    #[error("unknown authentication method")]
     UnknownMethod,
-    #[error("the authentication data is longer than {limit} bytes")]
+    #[error("authentication data exceeds {limit} bytes")]
     TooLong { limit: usize },
-    #[error("the authentication takes more than {limit} steps")]
+    #[error("authentication exceeds {limit} steps")]
     TooManySteps { limit: usize },
-    #[error("the authentication data is not what the method wants: {0}")]
+    #[error("malformed authentication data: {0}")]
     Malformed(&'static str),
-    #[error("the authentication asks for what there is not: {0}")]
+    #[error("unsupported in authentication data: {0}")]
     Unsupported(&'static str),
-    #[error("the user is not known, or the proof is wrong")]
+    #[error("unknown user or invalid proof")]
     WrongProof,
 }
 
 impl Refusal {
-    pub(crate) const fn reason(self) -> ReasonCode {
+    pub(crate) const fn reason_code(self) -> ReasonCode {
         match self {
             Self::UnknownMethod => ReasonCode::BadAuthenticationMethod,
             Self::TooLong { .. }

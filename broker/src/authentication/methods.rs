@@ -1,4 +1,4 @@
-//! The methods that there are.
+//! Registry of the available MQTT 5 enhanced authentication methods, looked up by name.
 
 use super::bounded;
 use super::method::{Method, Refusal, Step};
@@ -10,16 +10,22 @@ pub(super) struct Methods {
 
 impl Methods {
     /// # Panics
-    /// If there is one of that name already.
+    /// If a method with the same name is already registered.
     pub(super) fn add(&mut self, method: impl Method + 'static) {
         let name = method.name();
-        assert!(self.find(name).is_none(), "two methods called {name}");
+        assert!(
+            self.find(name).is_none(),
+            "duplicate authentication method {name}"
+        );
         self.methods.push(Box::new(method));
     }
 
-    pub(super) fn begin(&self, name: &str, first: &[u8], nonce: &str) -> Step {
+    /// Runs the first step of the method called `name`, with limits on data size and step count.
+    pub(super) fn begin(&self, name: &str, initial_data: &[u8], nonce: &str) -> Step {
         match self.find(name) {
-            Some(method) => bounded::begin(first, |first| method.begin(first, nonce)),
+            Some(method) => bounded::first_step(initial_data, |initial_data| {
+                method.begin(initial_data, nonce)
+            }),
             None => Step::Refused(Refusal::UnknownMethod),
         }
     }

@@ -1,31 +1,37 @@
-//! Who may come in.
+//! Client authentication: anonymous access, passwords, SCRAM and TLS client certificates.
 //!
 //! ```text
-//! CONNECT --judge--> comes in, or may not
-//!            |-----> password --> PasswordQueue --> the helper thread --> user
-//!            `-----> method ----> Step --> Challenge, AUTH, advance --> Step ...
+//! CONNECT --decide--> accept or reject
+//!            |------> password --> PasswordQueue --> password worker thread --> user
+//!            `------> method ----> Step --> Challenge, AUTH, advance --> Step ...
 //! ```
 //!
-//! Methods are pure: bytes and letters that nobody can guess come in, steps go out. The
-//! [`Authenticator`] only says how a client has to be judged; reactors carry it out.
+//! The [`Authenticator`] only decides which check a client needs; the reactors carry it out.
+//! Enhanced authentication methods do no I/O: they turn client data and a random nonce into the
+//! next step.
+//!
+//! - `method`, `methods`, `bounded`, `scram`: MQTT 5 enhanced authentication and its limits.
+//! - `password`, `password_queue`, `password_worker`: checking CONNECT passwords off the reactors.
+//! - `user_file`, `user_line`, `users`: parsing, generating and reloading the user file.
+//! - `credentials`, `digest`: salted keys and the hash functions that derive them.
 
+mod authenticator;
 mod bounded;
 mod credentials;
 mod digest;
-mod doorkeeper;
 mod error;
 mod method;
 mod methods;
 mod password;
-mod password_helper;
 mod password_queue;
+mod password_worker;
 mod scram;
 mod user_file;
 mod user_line;
 mod users;
 
-pub(crate) use doorkeeper::{AuthDecision, Authenticator};
-pub use error::{LineFault, TextFault, UserFileError, UserLineError};
+pub(crate) use authenticator::{AuthDecision, Authenticator};
+pub use error::{LineError, TextError, UserFileError, UserLineError};
 pub(crate) use method::{Exchange, Step};
 pub(crate) use password::Password;
 pub(crate) use password_queue::PasswordJob;

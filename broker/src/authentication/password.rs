@@ -1,24 +1,27 @@
-//! User names and passwords, of which only plain ASCII is taken.
+//! Validation of user names and passwords, which are restricted to printable ASCII.
 //!
-//! SASLprep (RFC 4013) maps what looks the same to what is the same, by tables of
-//! Unicode. For printable ASCII it changes nothing, so that is what is taken; anything
-//! else is refused when the line of a user is made, and no such user can exist.
+//! SASLprep (RFC 4013) normalises strings using Unicode tables, but leaves printable ASCII
+//! unchanged, so the restriction avoids having to implement it. Other characters are rejected when
+//! a user file line is generated, so no such user can exist.
 
 use std::fmt;
 
-use super::error::TextFault;
+use super::error::TextError;
 
 pub(super) const MAX_NAME_BYTES: usize = 256;
 pub(super) const MAX_PASSWORD_BYTES: usize = 1024;
 
-/// A password on its way to be checked.
+/// A password awaiting verification. Its `Debug` output hides the value.
 pub(crate) struct Password(Box<[u8]>);
 
 impl Password {
     /// # Panics
-    /// If it has not been checked.
+    /// If `check_password` rejects `bytes`.
     pub(crate) fn new(bytes: &[u8]) -> Self {
-        assert!(check_password(bytes).is_ok(), "no password of any user");
+        assert!(
+            check_password(bytes).is_ok(),
+            "password must be validated first"
+        );
         Self(bytes.into())
     }
 
@@ -33,29 +36,29 @@ impl fmt::Debug for Password {
     }
 }
 
-pub(super) fn check_name(name: &str) -> Result<(), TextFault> {
-    check_plain(name.as_bytes())?;
+pub(super) fn check_name(name: &str) -> Result<(), TextError> {
+    check_printable_ascii(name.as_bytes())?;
     match name {
-        _ if name.len() > MAX_NAME_BYTES => Err(TextFault::LongName),
-        _ if name.starts_with('#') => Err(TextFault::Comment),
-        _ if name.contains(':') => Err(TextFault::Colon),
+        _ if name.len() > MAX_NAME_BYTES => Err(TextError::NameTooLong),
+        _ if name.starts_with('#') => Err(TextError::StartsWithHash),
+        _ if name.contains(':') => Err(TextError::ContainsColon),
         _ => Ok(()),
     }
 }
 
-pub(super) fn check_password(password: &[u8]) -> Result<(), TextFault> {
-    check_plain(password)?;
+pub(super) fn check_password(password: &[u8]) -> Result<(), TextError> {
+    check_printable_ascii(password)?;
     match password.len() {
         0..=MAX_PASSWORD_BYTES => Ok(()),
-        _ => Err(TextFault::LongPassword),
+        _ => Err(TextError::PasswordTooLong),
     }
 }
 
-fn check_plain(bytes: &[u8]) -> Result<(), TextFault> {
-    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~');
+fn check_printable_ascii(bytes: &[u8]) -> Result<(), TextError> {
+    let is_printable = |byte: &u8| matches!(byte, b' '..=b'~');
     match bytes {
-        [] => Err(TextFault::Empty),
-        _ if bytes.iter().all(is_plain) => Ok(()),
-        _ => Err(TextFault::NotPlain),
+        [] => Err(TextError::Empty),
+        _ if bytes.iter().all(is_printable) => Ok(()),
+        _ => Err(TextError::NotPrintableAscii),
     }
 }

@@ -1,29 +1,29 @@
-//! Passwords that wait to be checked.
+//! Bounded queue of password checks, from the reactors to the password worker thread.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::time::MonotonicTime;
 
 use super::password::Password;
 
-/// At 4096 iterations about a second's work; with the longest passwords less than a
-/// megabyte.
+/// Maximum queued checks: about one second of work at 4096 iterations, and less than a megabyte
+/// even with the longest passwords.
 pub(super) const CAPACITY: usize = 256;
 
+/// A request to verify a user's password.
 pub(crate) struct PasswordJob {
     pub(crate) name: Box<str>,
     pub(crate) password: Password,
-    /// From then on nobody waits for the answer.
-    pub(crate) until: MonotonicTime,
-    pub(crate) answer: Answer,
+    /// After this time the result is no longer needed, and the check is skipped.
+    pub(crate) deadline: MonotonicTime,
+    pub(crate) callback: PasswordCallback,
 }
 
-/// Takes the user whose password it is; none for a wrong password or user name.
-pub(crate) type Answer = Box<dyn FnOnce(Option<Arc<str>>) + Send>;
+/// Receives the authenticated user, or `None` if the user name or password is wrong.
+pub(crate) type PasswordCallback = Box<dyn FnOnce(Option<Arc<str>>) + Send>;
 
-/// Between the reactors and the helper thread. Whoever finds it full tells its client
-/// to come back later: nobody waits for room.
+/// Pushing never blocks: if the queue is full, the reactor tells its client to retry later.
 #[derive(Default)]
 pub(crate) struct PasswordQueue {
     state: Mutex<State>,
@@ -36,22 +36,22 @@ struct State {
     is_closed: bool,
 }
 
-/// There is no room for the job.
-pub(crate) struct Full;
+/// The job was rejected because the queue is full or closed.
+pub(crate) struct QueueFull;
 
 impl PasswordQueue {
-    pub(crate) fn put(&self, job: PasswordJob) -> Result<(), Full> {
+    pub(crate) fn push(&self, job: PasswordJob) -> Result<(), QueueFull> {
         let mut state = self.lock();
         if state.is_closed || state.jobs.len() >= CAPACITY {
-            return Err(Full);
+            return Err(QueueFull);
         }
         state.jobs.push_back(job);
         self.changed.notify_one();
         Ok(())
     }
 
-    /// Waits for a job; None when there will be none any more.
-    pub(super) fn take(&self) -> Option<PasswordJob> {
+    /// Blocks until a job is available. Returns `None` once the queue is closed.
+    pub(super) fn pop(&self) -> Option<PasswordJob> {
         let mut state = self.lock();
         loop {
             if state.is_closed {
@@ -60,12 +60,12 @@ impl PasswordQueue {
             if let Some(job) = state.jobs.pop_front() {
                 return Some(job);
             }
-            let waited = self.changed.wait(state);
-            state = waited.unwrap_or_else(PoisonError::into_inner);
+            let result = self.changed.wait(state);
+            state = result.unwrap_or_else(PoisonError::into_inner);
         }
     }
 
-    /// Drops what waits.
+    /// Drops all queued jobs and wakes the worker so that it exits.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;
@@ -74,7 +74,7 @@ impl PasswordQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it is held.
+        // Poisoning can be ignored: nothing panics while holding the lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -87,22 +87,22 @@ mod tests {
         PasswordJob {
             name: "user".into(),
             password: Password::new(b"secret"),
-            until: MonotonicTime::NEVER,
-            answer: Box::new(|_| {}),
+            deadline: MonotonicTime::NEVER,
+            callback: Box::new(|_| {}),
         }
     }
 
     #[test]
-    fn it_is_bounded_and_closes() {
+    fn queue_rejects_jobs_when_full_or_closed() {
         let queue = PasswordQueue::default();
         for _ in 0..CAPACITY {
-            assert!(queue.put(job()).is_ok());
+            assert!(queue.push(job()).is_ok());
         }
-        assert!(queue.put(job()).is_err());
-        assert!(queue.take().is_some());
-        assert!(queue.put(job()).is_ok());
+        assert!(queue.push(job()).is_err());
+        assert!(queue.pop().is_some());
+        assert!(queue.push(job()).is_ok());
         queue.close();
-        assert!(queue.take().is_none());
-        assert!(queue.put(job()).is_err());
+        assert!(queue.pop().is_none());
+        assert!(queue.push(job()).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The users of a file.
+//! Parses the user file and looks up credentials without revealing which users exist.
 //!
 //! ```text
 //! # a comment
@@ -14,22 +14,23 @@ use data_encoding::BASE64;
 
 use super::credentials::Credentials;
 use super::digest::{DIGEST_BYTES, Digest, hmac, sha256};
-use super::error::{LineFault, UserFileError};
+use super::error::{LineError, UserFileError};
 use super::password::{Password, check_name};
-use super::user_line::{SALT_BYTES, iterations_of};
+use super::user_line::{SALT_BYTES_RANGE, validate_iterations};
 
 pub(super) struct UserFile {
     users: BTreeMap<Arc<str>, Credentials>,
     iterations: NonZeroU32,
     salt_bytes: usize,
-    /// What the salts of users that there are not are made of. It is the same after a
-    /// restart and on every node with this file, or asking twice would tell.
+    /// Secret from which decoy credentials for unknown users are derived. It depends only on the
+    /// file: if a decoy salt changed after a restart or between nodes, asking twice would reveal
+    /// that the user does not exist.
     decoy_secret: Digest,
 }
 
-/// Who a client says it is, and what it has to know to be believed.
-pub(super) struct Claimant {
-    /// None if there is no such user: then nothing that it knows is enough.
+/// The identity that a client claims, and the credentials to verify it against.
+pub(super) struct ClaimedIdentity {
+    /// `None` for an unknown user, whose credentials are a decoy; authentication then always fails.
     pub(super) user: Option<Arc<str>>,
     pub(super) credentials: Credentials,
 }
@@ -46,24 +47,24 @@ impl UserFile {
 
     pub(super) fn parse(path: &Path, text: &str) -> Result<Self, UserFileError> {
         let mut users = BTreeMap::new();
-        let mut common = None;
-        for (at, line) in text.lines().enumerate() {
+        let mut params = None;
+        for (index, line) in text.lines().enumerate() {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let added = add_line(line, &mut users, &mut common);
-            added.map_err(|fault| UserFileError::Line {
+            let result = add_line(line, &mut users, &mut params);
+            result.map_err(|error| UserFileError::Line {
                 path: path.to_owned(),
-                line: at + 1,
-                fault,
+                line: index + 1,
+                error,
             })?;
         }
         let path = path.to_owned();
-        let common = common.ok_or(UserFileError::Empty { path })?;
+        let params = params.ok_or(UserFileError::Empty { path })?;
         Ok(Self {
             decoy_secret: decoy_secret(&users),
-            iterations: common.iterations,
-            salt_bytes: common.salt_bytes,
+            iterations: params.iterations,
+            salt_bytes: params.salt_bytes,
             users,
         })
     }
@@ -76,29 +77,31 @@ impl UserFile {
         self.iterations
     }
 
-    /// Takes as long for users that there are not.
-    pub(super) fn find(&self, name: &str) -> Claimant {
-        let decoy = self.decoy(name);
+    /// Looks up a user. The decoy is always derived, so that known and unknown users take equally
+    /// long.
+    pub(super) fn find(&self, name: &str) -> ClaimedIdentity {
+        let decoy = self.decoy_credentials(name);
         match self.users.get_key_value(name) {
-            Some((user, credentials)) => Claimant {
+            Some((user, credentials)) => ClaimedIdentity {
                 user: Some(Arc::clone(user)),
                 credentials: credentials.clone(),
             },
-            None => Claimant {
+            None => ClaimedIdentity {
                 user: None,
                 credentials: decoy,
             },
         }
     }
 
-    /// Slow on purpose; as slow for users that there are not.
-    pub(super) fn check(&self, name: &str, password: &Password) -> Option<Arc<str>> {
-        let Claimant { user, credentials } = self.find(name);
-        let is_right = credentials.are_of(password.reveal(), self.iterations);
-        user.filter(|_| is_right)
+    /// Returns the user if the password is correct. Deliberately slow, and equally slow for unknown
+    /// users.
+    pub(super) fn verify_password(&self, name: &str, password: &Password) -> Option<Arc<str>> {
+        let ClaimedIdentity { user, credentials } = self.find(name);
+        let is_valid = credentials.verify_password(password.reveal(), self.iterations);
+        user.filter(|_| is_valid)
     }
 
-    fn decoy(&self, name: &str) -> Credentials {
+    fn decoy_credentials(&self, name: &str) -> Credentials {
         let salt = hmac(&self.decoy_secret, name.as_bytes());
         Credentials {
             salt: salt[..self.salt_bytes].into(),
@@ -108,9 +111,9 @@ impl UserFile {
     }
 }
 
-/// What all lines have in common.
+/// Key derivation parameters, which must be the same on every line.
 #[derive(Clone, Copy)]
-struct Common {
+struct KdfParams {
     iterations: NonZeroU32,
     salt_bytes: usize,
 }
@@ -118,61 +121,61 @@ struct Common {
 fn add_line(
     line: &str,
     users: &mut BTreeMap<Arc<str>, Credentials>,
-    common: &mut Option<Common>,
-) -> Result<(), LineFault> {
+    params: &mut Option<KdfParams>,
+) -> Result<(), LineError> {
     let fields: Vec<&str> = line.split(':').collect();
     let [name, salt, iterations, stored_key, server_key] = fields[..] else {
         let found = fields.len();
-        return Err(LineFault::Fields { found });
+        return Err(LineError::FieldCount { found });
     };
-    check_name(name).map_err(LineFault::Name)?;
+    check_name(name).map_err(LineError::Name)?;
     let salt = decode("salt", salt)?;
-    if !SALT_BYTES.contains(&salt.len()) {
-        return Err(LineFault::Salt { found: salt.len() });
+    if !SALT_BYTES_RANGE.contains(&salt.len()) {
+        return Err(LineError::SaltLength { found: salt.len() });
     }
-    let iterations = iterations.parse().ok().and_then(iterations_of);
-    let iterations = iterations.ok_or(LineFault::Iterations)?;
+    let iterations = iterations.parse().ok().and_then(validate_iterations);
+    let iterations = iterations.ok_or(LineError::Iterations)?;
     let credentials = Credentials {
-        stored_key: key("stored key", stored_key)?,
-        server_key: key("server key", server_key)?,
+        stored_key: decode_key("stored key", stored_key)?,
+        server_key: decode_key("server key", server_key)?,
         salt: salt.into(),
     };
     let salt_bytes = credentials.salt.len();
-    let wanted = *common.get_or_insert(Common {
+    let expected = *params.get_or_insert(KdfParams {
         iterations,
         salt_bytes,
     });
-    if wanted.iterations != iterations {
-        return Err(LineFault::OtherIterations {
+    if expected.iterations != iterations {
+        return Err(LineError::IterationsMismatch {
             found: iterations.get(),
-            wanted: wanted.iterations.get(),
+            expected: expected.iterations.get(),
         });
     }
-    if wanted.salt_bytes != salt_bytes {
-        return Err(LineFault::OtherSalt {
+    if expected.salt_bytes != salt_bytes {
+        return Err(LineError::SaltLengthMismatch {
             found: salt_bytes,
-            wanted: wanted.salt_bytes,
+            expected: expected.salt_bytes,
         });
     }
     match users.insert(name.into(), credentials) {
         None => Ok(()),
-        Some(_) => Err(LineFault::Twice),
+        Some(_) => Err(LineError::DuplicateUser),
     }
 }
 
-fn key(field: &'static str, text: &str) -> Result<Digest, LineFault> {
+fn decode_key(field: &'static str, text: &str) -> Result<Digest, LineError> {
     let bytes = decode(field, text)?;
     let found = bytes.len();
     let key: Result<[u8; DIGEST_BYTES], _> = bytes.try_into();
-    key.map_err(|_| LineFault::Key { field, found })
+    key.map_err(|_| LineError::KeyLength { field, found })
 }
 
-fn decode(field: &'static str, text: &str) -> Result<Vec<u8>, LineFault> {
+fn decode(field: &'static str, text: &str) -> Result<Vec<u8>, LineError> {
     let bytes = BASE64.decode(text.as_bytes());
-    bytes.map_err(|_| LineFault::Base64(field))
+    bytes.map_err(|_| LineError::Base64(field))
 }
 
-/// No user knows the keys of all the others.
+/// Derives the secret from the keys of all users, since no single user knows them all.
 fn decoy_secret(users: &BTreeMap<Arc<str>, Credentials>) -> Digest {
     let keys: Vec<u8> = users
         .values()

@@ -1,8 +1,10 @@
+//! Tests of user file parsing, line generation and decoy credentials for unknown users.
+
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write;
 
-use super::super::error::TextFault;
+use super::super::error::TextError;
 use super::super::user_line::{line_with_salt, user_line};
 use super::*;
 
@@ -17,7 +19,7 @@ fn line(name: &str, password: &str) -> String {
 }
 
 #[test]
-fn it_finds_its_users_and_checks_their_passwords() {
+fn parses_users_and_verifies_passwords() {
     let text = format!(
         "# ours\r\n{}\r\n\n{}\n",
         line("alice", "one two"),
@@ -25,7 +27,7 @@ fn it_finds_its_users_and_checks_their_passwords() {
     );
     let file = parse(&text).unwrap();
     assert_eq!((file.len(), file.iterations().get()), (2, ITERATIONS));
-    let check = |name: &str, password: &[u8]| file.check(name, &Password::new(password));
+    let check = |name: &str, password: &[u8]| file.verify_password(name, &Password::new(password));
     assert_eq!(check("alice", b"one two").as_deref(), Some("alice"));
     assert_eq!(check("b+#/", b"~").as_deref(), Some("b+#/"));
     for (name, password) in [("alice", "~"), ("alice", "one two "), ("carol", "~")] {
@@ -34,77 +36,86 @@ fn it_finds_its_users_and_checks_their_passwords() {
 }
 
 #[test]
-fn faults_are_told_with_their_line() {
-    let good = line_with_salt("good", "secret", ITERATIONS, &[1; 16]).unwrap();
-    let other = |name: &str, iterations: u32, salt: &[u8]| {
+fn errors_report_line_number_without_secrets() {
+    let valid_line = line_with_salt("good", "secret", ITERATIONS, &[1; 16]).unwrap();
+    let make_line = |name: &str, iterations: u32, salt: &[u8]| {
         line_with_salt(name, "secret", iterations, salt).unwrap()
     };
-    let with = |field: usize, text: &str| {
-        let mut fields: Vec<&str> = good.split(':').collect();
+    let with_field = |field: usize, text: &str| {
+        let mut fields: Vec<&str> = valid_line.split(':').collect();
         fields[field] = text;
         fields.join(":")
     };
     let cases = [
-        ("user:secret".to_owned(), LineFault::Fields { found: 2 }),
-        (format!("{good}:"), LineFault::Fields { found: 6 }),
-        (with(0, ""), LineFault::Name(TextFault::Empty)),
-        (with(0, "\u{e9}"), LineFault::Name(TextFault::NotPlain)),
+        ("user:secret".to_owned(), LineError::FieldCount { found: 2 }),
+        (format!("{valid_line}:"), LineError::FieldCount { found: 6 }),
+        (with_field(0, ""), LineError::Name(TextError::Empty)),
         (
-            with(0, &"x".repeat(257)),
-            LineFault::Name(TextFault::LongName),
+            with_field(0, "\u{e9}"),
+            LineError::Name(TextError::NotPrintableAscii),
         ),
-        (good.clone(), LineFault::Twice),
-        (with(1, "secret!"), LineFault::Base64("salt")),
-        (with(1, "AAAA"), LineFault::Salt { found: 3 }),
-        (with(2, "many"), LineFault::Iterations),
-        (with(2, "4095"), LineFault::Iterations),
-        (with(2, "2000001"), LineFault::Iterations),
-        (with(3, "AAA"), LineFault::Base64("stored key")),
         (
-            with(3, "AAAA"),
-            LineFault::Key {
+            with_field(0, &"x".repeat(257)),
+            LineError::Name(TextError::NameTooLong),
+        ),
+        (valid_line.clone(), LineError::DuplicateUser),
+        (with_field(1, "secret!"), LineError::Base64("salt")),
+        (with_field(1, "AAAA"), LineError::SaltLength { found: 3 }),
+        (with_field(2, "many"), LineError::Iterations),
+        (with_field(2, "4095"), LineError::Iterations),
+        (with_field(2, "2000001"), LineError::Iterations),
+        (with_field(3, "AAA"), LineError::Base64("stored key")),
+        (
+            with_field(3, "AAAA"),
+            LineError::KeyLength {
                 field: "stored key",
                 found: 3,
             },
         ),
         (
-            with(4, ""),
-            LineFault::Key {
+            with_field(4, ""),
+            LineError::KeyLength {
                 field: "server key",
                 found: 0,
             },
         ),
         (
-            other("slow", 5000, &[1; 16]),
-            LineFault::OtherIterations {
+            make_line("slow", 5000, &[1; 16]),
+            LineError::IterationsMismatch {
                 found: 5000,
-                wanted: 4096,
+                expected: 4096,
             },
         ),
         (
-            other("salty", 4096, &[1; 12]),
-            LineFault::OtherSalt {
+            make_line("salty", 4096, &[1; 12]),
+            LineError::SaltLengthMismatch {
                 found: 12,
-                wanted: 16,
+                expected: 16,
             },
         ),
     ];
-    for (bad, expected) in cases {
-        let error = parse(&format!("# users\n{good}\n{bad}\n")).err().unwrap();
-        let told = error.to_string();
+    for (invalid_line, expected) in cases {
+        let error = parse(&format!("# users\n{valid_line}\n{invalid_line}\n"))
+            .err()
+            .unwrap();
+        let message = error.to_string();
         match error {
-            UserFileError::Line { line, fault, .. } => assert_eq!((line, fault), (3, expected)),
+            UserFileError::Line { line, error, .. } => assert_eq!((line, error), (3, expected)),
             other => panic!("{other}"),
         }
-        assert!(told.starts_with("\"users\", line 3: "), "{told}");
-        for secret in bad.split(':').skip(1).filter(|field| field.len() > 4) {
-            assert!(!told.contains(secret), "{told}");
+        assert!(message.starts_with("\"users\", line 3: "), "{message}");
+        for secret in invalid_line
+            .split(':')
+            .skip(1)
+            .filter(|field| field.len() > 4)
+        {
+            assert!(!message.contains(secret), "{message}");
         }
     }
 }
 
 #[test]
-fn no_users_are_a_fault_and_not_an_open_door() {
+fn empty_or_missing_file_is_an_error() {
     for text in ["", "\n", "# nobody\n"] {
         assert!(matches!(parse(text), Err(UserFileError::Empty { .. })));
     }
@@ -113,28 +124,38 @@ fn no_users_are_a_fault_and_not_an_open_door() {
 }
 
 #[test]
-fn decoys_are_the_same_after_a_restart_and_differ_otherwise() {
+fn decoy_salt_is_stable_across_reloads_and_unique_per_name_and_file() {
     let text = line("alice", "secret");
     let salt_of = |file: &UserFile, name: &str| file.find(name).credentials.salt;
-    let (one, same) = (parse(&text).unwrap(), parse(&text).unwrap());
-    assert_eq!(salt_of(&one, "nobody"), salt_of(&same, "nobody"));
-    assert_ne!(salt_of(&one, "nobody"), salt_of(&one, "nobody2"));
-    let other = parse(&line("alice", "secret")).unwrap();
-    assert_ne!(salt_of(&one, "nobody"), salt_of(&other, "nobody"));
+    let (original, reloaded) = (parse(&text).unwrap(), parse(&text).unwrap());
+    assert_eq!(salt_of(&original, "nobody"), salt_of(&reloaded, "nobody"));
+    assert_ne!(salt_of(&original, "nobody"), salt_of(&original, "nobody2"));
+    let other_file = parse(&line("alice", "secret")).unwrap();
+    assert_ne!(salt_of(&original, "nobody"), salt_of(&other_file, "nobody"));
 }
 
 #[test]
-fn a_line_is_made_for_what_can_be_used_alone() {
-    use super::super::error::UserLineError::{Iterations, Name, Password as Wrong};
-    let long = "x".repeat(1025);
+fn user_line_validates_input_and_uses_fresh_salt() {
+    use super::super::error::UserLineError::{Iterations, Name, Password as BadPassword};
+    let long_password = "x".repeat(1025);
     let cases = [
-        ("", "secret", 4096, Name(TextFault::Empty)),
-        ("#a", "secret", 4096, Name(TextFault::Comment)),
-        ("a:b", "secret", 4096, Name(TextFault::Colon)),
-        ("a\nb", "secret", 4096, Name(TextFault::NotPlain)),
-        ("a", "", 4096, Wrong(TextFault::Empty)),
-        ("a", "p\u{e4}ss", 4096, Wrong(TextFault::NotPlain)),
-        ("a", &long, 4096, Wrong(TextFault::LongPassword)),
+        ("", "secret", 4096, Name(TextError::Empty)),
+        ("#a", "secret", 4096, Name(TextError::StartsWithHash)),
+        ("a:b", "secret", 4096, Name(TextError::ContainsColon)),
+        ("a\nb", "secret", 4096, Name(TextError::NotPrintableAscii)),
+        ("a", "", 4096, BadPassword(TextError::Empty)),
+        (
+            "a",
+            "p\u{e4}ss",
+            4096,
+            BadPassword(TextError::NotPrintableAscii),
+        ),
+        (
+            "a",
+            &long_password,
+            4096,
+            BadPassword(TextError::PasswordTooLong),
+        ),
         ("a", "secret", 1000, Iterations { found: 1000 }),
     ];
     for (name, password, iterations, expected) in cases {
@@ -144,15 +165,15 @@ fn a_line_is_made_for_what_can_be_used_alone() {
     assert_ne!(
         line("a", "secret"),
         line("a", "secret"),
-        "the salt is fresh"
+        "each line should get a fresh salt"
     );
 }
 
 #[test]
-fn nothing_secret_is_shown() {
-    let mut shown = String::new();
+fn debug_output_hides_secrets() {
+    let mut output = String::new();
     let file = parse(&line("alice", "secret")).unwrap();
-    write!(shown, "{:?}", file.find("alice").credentials).unwrap();
-    write!(shown, "{:?}", Password::new(b"secret")).unwrap();
-    assert_eq!(shown, "Credentials { .. }Password(hidden)");
+    write!(output, "{:?}", file.find("alice").credentials).unwrap();
+    write!(output, "{:?}", Password::new(b"secret")).unwrap();
+    assert_eq!(output, "Credentials { .. }Password(hidden)");
 }

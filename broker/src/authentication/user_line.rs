@@ -1,4 +1,5 @@
-//! Making the line of a user.
+//! Generates a line of the user file, `user:salt:iterations:stored-key:server-key`, from a name and
+//! password.
 
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -10,20 +11,20 @@ use super::credentials::Credentials;
 use super::error::UserLineError;
 use super::password::{check_name, check_password};
 
-/// At least what RFC 7677 wants; at most what takes about a second.
-pub(super) const ITERATIONS: RangeInclusive<u32> = 4096..=2_000_000;
-/// A salt of more than a digest could not be made up for users that there are not.
-pub(super) const SALT_BYTES: RangeInclusive<usize> = 8..=32;
-const FRESH_SALT_BYTES: usize = 16;
+/// Allowed PBKDF2 iteration counts: from the minimum of RFC 7677 up to about one second of work.
+pub(super) const ITERATIONS_RANGE: RangeInclusive<u32> = 4096..=2_000_000;
+/// Allowed salt lengths. Decoy salts for unknown users are taken from one SHA-256 digest, so a salt
+/// cannot be longer than that.
+pub(super) const SALT_BYTES_RANGE: RangeInclusive<usize> = 8..=32;
+const GENERATED_SALT_BYTES: usize = 16;
 
-/// The line of the user file for a user with that password, without the end of the line.
-/// All lines of a file must have the same iterations.
+/// Returns a user file line with a random salt and no trailing newline. All lines of a file must
+/// use the same `iterations`.
 pub fn user_line(name: &str, password: &str, iterations: u32) -> Result<String, UserLineError> {
-    let mut salt = [0; FRESH_SALT_BYTES];
-    let random = SystemRandom::new();
-    random
-        .fill(&mut salt)
-        .map_err(|_| UserLineError::NoRandom)?;
+    let mut salt = [0; GENERATED_SALT_BYTES];
+    let rng = SystemRandom::new();
+    rng.fill(&mut salt)
+        .map_err(|_| UserLineError::RandomUnavailable)?;
     line_with_salt(name, password, iterations, &salt)
 }
 
@@ -35,9 +36,9 @@ pub(super) fn line_with_salt(
 ) -> Result<String, UserLineError> {
     check_name(name).map_err(UserLineError::Name)?;
     check_password(password.as_bytes()).map_err(UserLineError::Password)?;
-    let checked =
-        iterations_of(iterations).ok_or(UserLineError::Iterations { found: iterations })?;
-    let credentials = Credentials::derive(password.as_bytes(), salt, checked);
+    let valid_iterations =
+        validate_iterations(iterations).ok_or(UserLineError::Iterations { found: iterations })?;
+    let credentials = Credentials::derive(password.as_bytes(), salt, valid_iterations);
     Ok(format!(
         "{name}:{}:{iterations}:{}:{}",
         BASE64.encode(salt),
@@ -46,7 +47,7 @@ pub(super) fn line_with_salt(
     ))
 }
 
-pub(super) fn iterations_of(iterations: u32) -> Option<NonZeroU32> {
-    let is_fine = ITERATIONS.contains(&iterations);
-    NonZeroU32::new(iterations).filter(|_| is_fine)
+pub(super) fn validate_iterations(iterations: u32) -> Option<NonZeroU32> {
+    let is_in_range = ITERATIONS_RANGE.contains(&iterations);
+    NonZeroU32::new(iterations).filter(|_| is_in_range)
 }

@@ -1,4 +1,4 @@
-//! The users as they are now.
+//! The currently loaded user file, which can be replaced atomically while the broker runs.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,7 +18,7 @@ impl Users {
     }
 
     #[cfg(test)]
-    pub(super) fn of(file: UserFile) -> Self {
+    pub(super) fn from_file(file: UserFile) -> Self {
         let current = Mutex::new(Arc::new(file));
         let path = PathBuf::new();
         Self { path, current }
@@ -28,16 +28,17 @@ impl Users {
         Arc::clone(&self.lock())
     }
 
-    /// Returns how many there are. A file with a fault changes nothing.
+    /// Reads the file again and returns the number of users. On error, the previous users stay in
+    /// effect.
     pub(super) fn reload(&self) -> Result<usize, UserFileError> {
-        let fresh = Arc::new(UserFile::load(&self.path)?);
-        let users = fresh.len();
-        *self.lock() = fresh;
-        Ok(users)
+        let file = Arc::new(UserFile::load(&self.path)?);
+        let user_count = file.len();
+        *self.lock() = file;
+        Ok(user_count)
     }
 
     fn lock(&self) -> MutexGuard<'_, Arc<UserFile>> {
-        // Nothing panics while it is held.
+        // Poisoning can be ignored: nothing panics while holding the lock.
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,135 +1,146 @@
-//! One client's connection: its socket, and the bytes on their way in and out.
+//! The state of one client connection, owned by a reactor: socket, lifecycle phase and buffers.
+//!
+//! - `socket`: a TCP stream, or the Unix socket of a QUIC bridge.
+//! - `layers`: optional rate limiting, PROXY protocol, TLS and WebSocket.
+//! - `pending_connect`: a client between CONNECT and CONNACK.
+//! - `sequencer`: incoming packets that must wait for earlier ones.
+//! - `output`: the outgoing buffer.
 
-mod entrant;
 mod layers;
 mod output;
+mod pending_connect;
 mod sequencer;
 mod socket;
 
 use std::net::SocketAddr;
 
-pub(crate) use entrant::{Authenticating, PendingConnect, Stage};
-pub(crate) use layers::{Layers, LayersPlan, RateLimiter};
-pub(crate) use output::{ConnectionOutbox, Output, OutputPool, Written};
-use quorate_mqtt::moment::MonotonicTime;
+pub(crate) use layers::{Layers, LayersBuilder, RateLimiter};
+pub(crate) use output::{ConnectionOutbox, Output, OutputPool, WriteStatus};
+pub(crate) use pending_connect::{AuthStage, Authenticating, PendingConnect};
+use quorate_mqtt::time::MonotonicTime;
 pub(crate) use sequencer::{BacklogBudget, Barriers, Sequencer};
-pub(crate) use socket::{Next, Socket};
+pub(crate) use socket::{Peeked, Socket};
 
 use crate::session_table::SessionKey;
 
-/// The place of a connection, and which of its tenants is meant.
+/// Identifies a connection in its reactor's slab. The generation distinguishes successive
+/// connections in the same slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionKey {
-    pub(crate) place: u32,
-    pub(crate) tenant: u32,
+    pub(crate) slot: u32,
+    pub(crate) generation: u32,
 }
 
 impl ConnectionKey {
-    /// Of a connection that has no place yet.
+    /// Placeholder for a connection that has no slot yet.
     pub(crate) const NONE: Self = Self {
-        place: u32::MAX,
-        tenant: 0,
+        slot: u32::MAX,
+        generation: 0,
     };
 }
 
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) key: ConnectionKey,
-    /// The place of its listener among the configured ones.
+    /// Index of the accepting listener in the configuration.
     pub(crate) listener: u16,
     pub(crate) socket: Socket,
-    /// Who it is, as a proxy announces if there is one.
+    /// The client's address, taken from the PROXY header if there is one.
     pub(crate) peer: SocketAddr,
-    /// None for MQTT right on the socket.
+    /// `None` for plain MQTT without a rate limit.
     pub(crate) layers: Option<Box<Layers>>,
     pub(crate) phase: Phase,
-    /// The first bytes of a packet whose rest has not come, or what came while
-    /// nothing is read.
+    /// Unprocessed input: a partial packet, or packets that were read before reads were paused.
     pub(crate) input: Vec<u8>,
-    /// None while nothing waits to be sent.
+    /// `None` while there is nothing to send.
     pub(crate) output: Option<Box<Output>>,
-    /// Whether it is among those that are to be written to.
+    /// Whether the connection is in the reactor's list of connections to flush.
     pub(crate) is_dirty: bool,
-    /// The socket may hold more than was read.
-    pub(crate) may_read: bool,
-    /// Whether it waits until less is undecided, or on its way to others. Packets that have
-    /// come may lie in its input.
-    pub(crate) is_held: bool,
+    /// The socket may have unread data, so it must be read again without waiting for an event.
+    pub(crate) may_have_unread: bool,
+    /// Reads are paused by backpressure: too many uncommitted commands or undelivered messages.
+    /// `input` may contain complete packets.
+    pub(crate) is_paused: bool,
     pub(crate) sequencer: Sequencer,
-    /// The client sends no more: what has been read to its end is over. The socket says
-    /// so once, and perhaps together with the last bytes.
+    /// The client has closed its sending side, so the connection ends once the socket is drained.
+    /// Recorded because the socket reports this only once, possibly together with the last bytes.
     pub(crate) is_half_closed: bool,
     /// The socket was reset or a write failed. Nothing more is written, but input that has
     /// already arrived is still read.
     pub(crate) has_failed: bool,
 }
 
-/// How far the client has come.
+/// The lifecycle phase of a connection.
 #[derive(Debug)]
 pub(crate) enum Phase {
-    /// Its CONNECT has not come.
-    Silent {
-        until: MonotonicTime,
+    /// No CONNECT has been received yet.
+    AwaitingConnect {
+        deadline: MonotonicTime,
     },
-    /// Its CONNECT has come, and belongs to another reactor.
-    Departing {
-        until: MonotonicTime,
+    /// The CONNECT has arrived, and the connection is moving to the reactor that handles its client
+    /// ID.
+    Migrating {
+        deadline: MonotonicTime,
     },
-    /// It shows who it is.
+    /// A password check or an enhanced authentication exchange is in progress.
     Authenticating(Box<Authenticating>),
-    /// Its claim is on its way. Nothing is read until it is decided.
+    /// The node is claiming ownership of the client ID from the cluster. Reads are paused until the
+    /// result arrives.
     Claiming(Box<PendingConnect>),
-    Live(SessionKey),
-    /// What is left is to send the last words.
-    Leaving {
-        /// They are sent, and nothing more comes.
-        is_shut: bool,
-        until: MonotonicTime,
+    Connected(SessionKey),
+    /// The remaining output is being flushed before the socket is closed.
+    Closing {
+        /// The output has been flushed and the socket's write side shut down.
+        is_write_shut_down: bool,
+        deadline: MonotonicTime,
     },
 }
 
 impl Connection {
-    /// Whether the client has shown a certificate that this node, or its proxy, has verified.
-    pub(crate) fn is_certified(&self) -> bool {
+    /// Whether the client presented a certificate that this node or its proxy has verified.
+    pub(crate) fn has_verified_cert(&self) -> bool {
         let layers = self.layers.as_ref();
-        self.socket.is_certified() || layers.is_some_and(|layers| layers.names().is_some())
+        self.socket.has_verified_cert()
+            || layers.is_some_and(|layers| layers.client_names().is_some())
     }
 
-    /// Whether more messages should be put into its output.
-    pub(crate) fn has_room(&self) -> bool {
-        output::has_room(self.output.as_deref())
+    /// Whether the output buffer can take more messages.
+    pub(crate) fn has_capacity(&self) -> bool {
+        output::has_capacity(self.output.as_deref())
     }
 
-    /// What waits to be sent.
-    pub(crate) fn pending(&self) -> usize {
-        self.output.as_ref().map_or(0, |output| output.pending())
+    /// Number of bytes waiting to be sent.
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.output
+            .as_ref()
+            .map_or(0, |output| output.pending_bytes())
     }
 
     pub(crate) const fn session(&self) -> Option<SessionKey> {
         match self.phase {
-            Phase::Live(session) => Some(session),
-            Phase::Silent { .. }
-            | Phase::Departing { .. }
+            Phase::Connected(session) => Some(session),
+            Phase::AwaitingConnect { .. }
+            | Phase::Migrating { .. }
             | Phase::Authenticating(_)
             | Phase::Claiming(_)
-            | Phase::Leaving { .. } => None,
+            | Phase::Closing { .. } => None,
         }
     }
 }
 
 impl Phase {
-    /// While it is decided what comes next.
-    pub(crate) const UNDECIDED: Self = Self::Leaving {
-        is_shut: false,
-        until: MonotonicTime::NEVER,
+    /// Temporary value for moving a phase out with `mem::replace`.
+    pub(crate) const PLACEHOLDER: Self = Self::Closing {
+        is_write_shut_down: false,
+        deadline: MonotonicTime::NEVER,
     };
 
-    /// Whether what the client sends has to wait: others decide about it.
-    pub(crate) fn is_waiting(&self) -> bool {
+    /// Whether input must wait for a migration, a password check or a claim to finish.
+    pub(crate) fn blocks_input(&self) -> bool {
         match self {
-            Self::Departing { .. } | Self::Claiming(_) => true,
+            Self::Migrating { .. } | Self::Claiming(_) => true,
             Self::Authenticating(authenticating) => authenticating.stage.is_password(),
-            Self::Silent { .. } | Self::Live(_) | Self::Leaving { .. } => false,
+            Self::AwaitingConnect { .. } | Self::Connected(_) | Self::Closing { .. } => false,
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Bytes that wait to be sent.
+//! A connection's outgoing buffer.
 //!
-//! Small packets are copied behind each other; a large payload is sent from where it
-//! lies, and is named with the place at which it belongs.
+//! Small packets are copied into one contiguous buffer. Large payloads are not copied: they are
+//! queued by reference, with the buffer offset at which they belong, and sent with vectored writes.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -13,78 +13,81 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::session::Outbox;
 use quorate_mqtt::version::Version;
 
-/// From here on the memory is shared with other receivers instead of copied.
+/// Payloads of at least this size are shared between receivers instead of copied.
 const LARGE_PAYLOAD_BYTES: usize = 1024;
-/// A connection with more than that waiting takes no more messages.
-const PENDING_LIMIT: usize = 256 * 1024;
-/// A larger buffer is not kept for others.
-const POOLED_BYTES: usize = 64 * 1024;
-const POOLED_OUTPUTS: usize = 1024;
-/// Slices of one write.
+/// A connection with this many unsent bytes accepts no more messages.
+const MAX_PENDING_BYTES: usize = 256 * 1024;
+/// Buffers with a larger capacity are freed instead of returned to the pool.
+const MAX_POOLED_BYTES: usize = 64 * 1024;
+const MAX_POOLED_OUTPUTS: usize = 1024;
+/// Maximum number of slices in one vectored write.
 pub(super) const MAX_SLICES: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     bytes: Vec<u8>,
-    /// How many of `bytes` have been sent.
+    /// Length of the prefix of `bytes` that has been sent.
     sent: usize,
-    /// Payloads, each with the place in `bytes` before which it is sent.
+    /// Messages with large payloads, each with the offset in `bytes` at which its payload belongs.
     payloads: VecDeque<(usize, Arc<Message>)>,
-    /// How much of the first payload has been sent.
+    /// Bytes of the first payload that have been sent.
     payload_sent: usize,
-    /// What all payloads come to.
+    /// Total size of the queued payloads.
     payload_bytes: usize,
 }
 
-/// How a write ended.
+/// The outcome of flushing output to a socket.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Written {
-    All,
-    /// The socket takes no more for now.
-    Some,
+pub(crate) enum WriteStatus {
+    Complete,
+    /// The socket is full and output remains.
+    Blocked,
 }
 
 impl Output {
-    pub(crate) fn pending(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         self.bytes.len() - self.sent + self.payload_bytes - self.payload_sent
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.pending() == 0
+        self.pending_bytes() == 0
     }
 
-    fn put_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
+    fn push_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         head.write(&mut self.bytes);
         if message.payload.len() < LARGE_PAYLOAD_BYTES {
             self.bytes.extend_from_slice(message.payload);
             return;
         }
         self.payload_bytes += message.payload.len();
-        self.payloads.push_back((self.bytes.len(), message.keep()));
+        self.payloads
+            .push_back((self.bytes.len(), message.to_shared()));
     }
 
-    pub(crate) fn write_to(&mut self, socket: &mut impl Write) -> io::Result<Written> {
+    /// Writes until the output is empty or the socket is full.
+    pub(crate) fn write_to(&mut self, socket: &mut impl Write) -> io::Result<WriteStatus> {
         while !self.is_empty() {
             let sent = match self.write_once(socket) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(sent) => sent,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.forget_sent();
-                    return Ok(Written::Some);
+                    self.compact();
+                    return Ok(WriteStatus::Blocked);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
-            let is_short = sent < self.pending();
+            let is_short = sent < self.pending_bytes();
             self.advance(sent);
             if is_short && self.payloads.is_empty() {
-                // The socket is full; it says when it is not.
-                self.forget_sent();
-                return Ok(Written::Some);
+                // A short write means that the socket is full; it will signal when it is writable
+                // again.
+                self.compact();
+                return Ok(WriteStatus::Blocked);
             }
         }
         self.clear();
-        Ok(Written::All)
+        Ok(WriteStatus::Complete)
     }
 
     fn write_once(&self, socket: &mut impl Write) -> io::Result<usize> {
@@ -96,62 +99,65 @@ impl Output {
         socket.write_vectored(&slices[..count])
     }
 
-    /// Writes once: something of another kind, and so much of this behind it.
-    pub(super) fn write_part(
+    /// Performs one vectored write of `prefix` followed by at most `limit` bytes of output. The
+    /// caller must then call `advance`.
+    pub(super) fn write_with_prefix(
         &self,
-        lead: &[u8],
+        prefix: &[u8],
         limit: usize,
-        to: &mut impl Write,
+        writer: &mut impl Write,
     ) -> io::Result<usize> {
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
-        slices[0] = IoSlice::new(lead);
+        slices[0] = IoSlice::new(prefix);
         let count = self.gather(&mut slices[1..], limit);
-        match lead {
-            [] => to.write_vectored(&slices[1..=count]),
-            _ => to.write_vectored(&slices[..=count]),
+        match prefix {
+            [] => writer.write_vectored(&slices[1..=count]),
+            _ => writer.write_vectored(&slices[..=count]),
         }
     }
 
-    /// Lays out what is to be sent next, up to a limit; returns how many slices it took.
+    /// Fills `slices` with the next `limit` unsent bytes at most, and returns the number of slices
+    /// used.
     fn gather<'a>(&'a self, slices: &mut [IoSlice<'a>], limit: usize) -> usize {
         let mut count = 0;
-        let mut left = limit;
-        let mut add = |part: &'a [u8]| {
-            let part = &part[..part.len().min(left)];
-            left -= part.len();
-            if !part.is_empty() {
-                slices[count] = IoSlice::new(part);
+        let mut remaining = limit;
+        let mut push_slice = |chunk: &'a [u8]| {
+            let chunk = &chunk[..chunk.len().min(remaining)];
+            remaining -= chunk.len();
+            if !chunk.is_empty() {
+                slices[count] = IoSlice::new(chunk);
                 count += 1;
             }
         };
-        let mut at = self.sent;
+        let mut start = self.sent;
         let mut skip = self.payload_sent;
-        for (place, message) in self.payloads.iter().take(MAX_SLICES / 2 - 1) {
-            add(&self.bytes[at..*place]);
-            add(&message.payload()[skip..]);
-            at = *place;
+        for (offset, message) in self.payloads.iter().take(MAX_SLICES / 2 - 1) {
+            push_slice(&self.bytes[start..*offset]);
+            push_slice(&message.payload()[skip..]);
+            start = *offset;
             skip = 0;
         }
         if self.payloads.len() < MAX_SLICES / 2 {
-            add(&self.bytes[at..]);
+            push_slice(&self.bytes[start..]);
         }
         count
     }
 
+    /// Marks the next `sent` bytes as sent, releasing the payloads that are complete.
     pub(super) fn advance(&mut self, mut sent: usize) {
-        while let Some((place, message)) = self.payloads.front() {
-            let before = (place - self.sent).min(sent);
-            self.sent += before;
-            sent -= before;
-            if self.sent < *place {
+        while let Some((offset, message)) = self.payloads.front() {
+            let buffer_bytes = (offset - self.sent).min(sent);
+            self.sent += buffer_bytes;
+            sent -= buffer_bytes;
+            if self.sent < *offset {
                 return;
             }
-            let left = message.payload().len() - self.payload_sent;
-            if sent < left {
+            let remaining = message.payload().len() - self.payload_sent;
+            if sent < remaining {
                 self.payload_sent += sent;
                 return;
             }
-            sent -= left;
+            sent -= remaining;
             self.payload_bytes -= message.payload().len();
             self.payload_sent = 0;
             self.payloads.pop_front();
@@ -159,15 +165,15 @@ impl Output {
         self.sent += sent;
     }
 
-    /// Gives back what was sent while the rest waits: for a client that is always a
-    /// little behind, it would grow for ever.
-    pub(super) fn forget_sent(&mut self) {
-        if self.sent < POOLED_BYTES || self.sent < self.bytes.len() / 2 {
+    /// Drops the sent prefix of the buffer once it is large. Otherwise the buffer would grow
+    /// without bound for a client that always lags slightly.
+    pub(super) fn compact(&mut self) {
+        if self.sent < MAX_POOLED_BYTES || self.sent < self.bytes.len() / 2 {
             return;
         }
         self.bytes.drain(..self.sent);
-        for (place, _) in &mut self.payloads {
-            *place -= self.sent;
+        for (offset, _) in &mut self.payloads {
+            *offset -= self.sent;
         }
         self.sent = 0;
     }
@@ -178,15 +184,17 @@ impl Output {
     }
 }
 
-pub(super) fn has_room(output: Option<&Output>) -> bool {
-    output.is_none_or(|output| output.pending() < PENDING_LIMIT)
+pub(super) fn has_capacity(output: Option<&Output>) -> bool {
+    output.is_none_or(|output| output.pending_bytes() < MAX_PENDING_BYTES)
 }
 
-/// Outputs that nobody uses: whoever has something to send takes one, and gives it back
-/// when it is sent.
+/// Pool of empty outputs. A connection holds an output only while it has something to send.
 #[derive(Default)]
 pub(crate) struct OutputPool {
-    #[expect(clippy::vec_box, reason = "they move as they are, back and forth")]
+    #[expect(
+        clippy::vec_box,
+        reason = "connections take and return the boxes without reallocating"
+    )]
     outputs: Vec<Box<Output>>,
 }
 
@@ -195,19 +203,19 @@ impl OutputPool {
         self.outputs.pop().unwrap_or_default()
     }
 
-    pub(crate) fn give_back(&mut self, output: Box<Output>) {
-        if self.outputs.len() < POOLED_OUTPUTS && output.bytes.capacity() <= POOLED_BYTES {
+    pub(crate) fn recycle(&mut self, output: Box<Output>) {
+        if self.outputs.len() < MAX_POOLED_OUTPUTS && output.bytes.capacity() <= MAX_POOLED_BYTES {
             self.outputs.push(output);
         }
     }
 }
 
-/// A session's way into a connection's output.
+/// The `Outbox` through which a session encodes packets into its connection's output.
 pub(crate) struct ConnectionOutbox<'a> {
     pub(crate) version: Version,
     pub(crate) max_packet_bytes: u32,
     pub(crate) output: &'a mut Option<Box<Output>>,
-    /// Outputs that nobody uses at the moment.
+    /// Supplies an output if the connection has none.
     pub(crate) pool: &'a mut OutputPool,
 }
 
@@ -219,19 +227,19 @@ impl ConnectionOutbox<'_> {
 
 impl Outbox for ConnectionOutbox<'_> {
     fn has_room(&self) -> bool {
-        has_room(self.output.as_deref())
+        has_capacity(self.output.as_deref())
     }
 
     fn send(&mut self, packet: &Packet<'_>) {
         let (version, limit) = (self.version, self.max_packet_bytes as usize);
         let bytes = &mut self.output().bytes;
-        // Whoever takes less than an acknowledgement of a handful of bytes is not let in,
-        // and for what may be larger it is asked before whether the client takes it.
+        // The size check cannot fail: clients whose maximum packet size is too small for an
+        // acknowledgement are refused at CONNECT, and larger packets are checked by the caller.
         let _ = encode_within(version, packet, limit, bytes);
     }
 
     fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
-        self.output().put_message(head, message);
+        self.output().push_message(head, message);
     }
 }
 

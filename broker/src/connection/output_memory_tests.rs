@@ -1,20 +1,22 @@
+//! Checks that the outgoing buffer's memory stays bounded for a client that always lags slightly.
+
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageMeta;
-use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::time::MonotonicTime;
 
 use super::*;
 
-/// Takes so much, and is full then.
-struct Narrow {
+/// A fake socket that accepts `capacity` bytes and then returns `WouldBlock`.
+struct LimitedSocket {
     bytes: Vec<u8>,
-    room: usize,
+    capacity: usize,
 }
 
-impl Write for Narrow {
+impl Write for LimitedSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(self.room);
+        let count = bytes.len().min(self.capacity);
         self.bytes.extend_from_slice(&bytes[..count]);
-        self.room -= count;
+        self.capacity -= count;
         match count {
             0 => Err(io::ErrorKind::WouldBlock.into()),
             count => Ok(count),
@@ -22,9 +24,9 @@ impl Write for Narrow {
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        // Short only when it is full, as a socket is.
-        let all: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
-        self.write(&all)
+        // Like a real socket, write less than everything only when full.
+        let joined: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
+        self.write(&joined)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -32,8 +34,8 @@ impl Write for Narrow {
     }
 }
 
-fn put(output: &mut Output, payload: &[u8]) {
-    let traits = MessageMeta {
+fn push_publish(output: &mut Output, payload: &[u8]) {
+    let meta = MessageMeta {
         qos: QoS::AtMostOnce,
         retain: false,
         expires: MonotonicTime::NEVER,
@@ -52,41 +54,45 @@ fn put(output: &mut Output, payload: &[u8]) {
         properties: &[],
         payload_bytes: payload.len(),
     };
-    output.put_message(&head, &MessageRef::new(traits, "a", &[], payload));
+    output.push_message(&head, &MessageRef::new(meta, "a", &[], payload));
 }
 
-/// For a client that takes as much as comes, but never all.
+/// The client reads as fast as messages arrive, but stays 10,000 bytes behind.
 #[test]
-fn an_output_that_is_never_empty_does_not_grow() {
+fn buffer_stays_bounded_when_never_fully_drained() {
     let mut output = Output::default();
-    let mut socket = Narrow {
+    let mut socket = LimitedSocket {
         bytes: Vec::new(),
-        room: 0,
+        capacity: 0,
     };
     let mut expected = Vec::new();
-    for number in 0..20_000_u32 {
-        let mut payload = number.to_be_bytes().to_vec();
-        payload.resize(if number % 50 == 0 { 1500 } else { 100 }, 7);
+    for index in 0..20_000_u32 {
+        let mut payload = index.to_be_bytes().to_vec();
+        payload.resize(if index % 50 == 0 { 1500 } else { 100 }, 7);
         let length = payload.len();
-        put(&mut output, &payload);
-        let remaining = length + 3;
+        push_publish(&mut output, &payload);
+        let remaining_length = length + 3;
         match length {
-            100 => expected.extend([0x30, remaining as u8]),
-            _ => expected.extend([0x30, remaining as u8 | 0x80, (remaining >> 7) as u8]),
+            100 => expected.extend([0x30, remaining_length as u8]),
+            _ => expected.extend([
+                0x30,
+                remaining_length as u8 | 0x80,
+                (remaining_length >> 7) as u8,
+            ]),
         }
         expected.extend([0, 1, b'a']);
         expected.extend(payload);
-        if number > 100 {
-            socket.room += expected.len() - socket.bytes.len() - socket.room - 10_000;
-            assert_eq!(output.write_to(&mut socket).unwrap(), Written::Some);
+        if index > 100 {
+            socket.capacity += expected.len() - socket.bytes.len() - socket.capacity - 10_000;
+            assert_eq!(output.write_to(&mut socket).unwrap(), WriteStatus::Blocked);
         }
         assert!(
-            output.bytes.len() < 4 * POOLED_BYTES,
+            output.bytes.len() < 4 * MAX_POOLED_BYTES,
             "{}",
             output.bytes.len()
         );
     }
-    socket.room = usize::MAX;
-    assert_eq!(output.write_to(&mut socket).unwrap(), Written::All);
+    socket.capacity = usize::MAX;
+    assert_eq!(output.write_to(&mut socket).unwrap(), WriteStatus::Complete);
     assert!(socket.bytes == expected);
 }

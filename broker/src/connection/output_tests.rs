@@ -1,34 +1,37 @@
+//! Tests of the outgoing buffer: size accounting, payload sharing and partial writes.
+
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use proptest::prelude::*;
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageMeta;
-use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::time::MonotonicTime;
 
 use super::*;
 
-/// Takes as many bytes at a time as it is told, and then says that it is full.
-struct Socket {
-    taken: Vec<u8>,
-    steps: Vec<usize>,
+/// A fake socket. Each write pops its size limit from `write_limits`, and returns `WouldBlock` if
+/// there is none.
+struct FakeSocket {
+    received: Vec<u8>,
+    write_limits: Vec<usize>,
 }
 
-impl Write for Socket {
+impl Write for FakeSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let Some(limit) = self.steps.pop() else {
+        let Some(limit) = self.write_limits.pop() else {
             return Err(io::ErrorKind::WouldBlock.into());
         };
-        let before = self.taken.len();
+        let start_len = self.received.len();
         for slice in slices {
-            let room = limit - (self.taken.len() - before);
-            self.taken
-                .extend_from_slice(&slice[..slice.len().min(room)]);
+            let space = limit - (self.received.len() - start_len);
+            self.received
+                .extend_from_slice(&slice[..slice.len().min(space)]);
         }
-        Ok(self.taken.len() - before)
+        Ok(self.received.len() - start_len)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -36,14 +39,15 @@ impl Write for Socket {
     }
 }
 
-fn put(output: &mut Output, expected: &mut Vec<u8>, payload: &[u8]) {
-    let traits = MessageMeta {
+/// Queues a PUBLISH and appends its encoding to `expected`.
+fn push_publish(output: &mut Output, expected: &mut Vec<u8>, payload: &[u8]) {
+    let meta = MessageMeta {
         qos: QoS::AtMostOnce,
         retain: false,
         expires: MonotonicTime::NEVER,
         publisher: None,
     };
-    let message = MessageRef::new(traits, "topic", &[], payload);
+    let message = MessageRef::new(meta, "topic", &[], payload);
     let head = PublishHead {
         version: Version::V3_1_1,
         duplicate: false,
@@ -57,35 +61,35 @@ fn put(output: &mut Output, expected: &mut Vec<u8>, payload: &[u8]) {
         properties: &[],
         payload_bytes: payload.len(),
     };
-    output.put_message(&head, &message);
+    output.push_message(&head, &message);
     head.write(expected);
     expected.extend_from_slice(payload);
 }
 
 #[test]
-fn what_waits_is_counted_and_bounds_what_is_put_in() {
+fn pending_bytes_are_counted_and_limited() {
     let mut output = Output::default();
     assert!(output.is_empty());
-    assert!(has_room(None));
+    assert!(has_capacity(None));
     let mut expected = Vec::new();
     let payload = vec![1; 100_000];
-    while has_room(Some(&output)) {
-        put(&mut output, &mut expected, &payload);
+    while has_capacity(Some(&output)) {
+        push_publish(&mut output, &mut expected, &payload);
     }
-    assert_eq!(output.pending(), expected.len());
-    assert!(output.pending() < PENDING_LIMIT + 2 * payload.len());
+    assert_eq!(output.pending_bytes(), expected.len());
+    assert!(output.pending_bytes() < MAX_PENDING_BYTES + 2 * payload.len());
 }
 
 #[test]
-fn a_large_payload_is_not_copied_for_each_receiver() {
-    let traits = MessageMeta {
+fn large_payload_is_shared_between_receivers() {
+    let meta = MessageMeta {
         qos: QoS::AtMostOnce,
         retain: false,
         expires: MonotonicTime::NEVER,
         publisher: None,
     };
     let payload = vec![1; LARGE_PAYLOAD_BYTES];
-    let message = MessageRef::new(traits, "t", &[], &payload);
+    let message = MessageRef::new(meta, "t", &[], &payload);
     let mut outputs = [Output::default(), Output::default()];
     for output in &mut outputs {
         let head = PublishHead {
@@ -101,35 +105,35 @@ fn a_large_payload_is_not_copied_for_each_receiver() {
             properties: &[],
             payload_bytes: payload.len(),
         };
-        output.put_message(&head, &message);
+        output.push_message(&head, &message);
         assert!(output.bytes.len() < 16);
     }
-    let [one, other] = &outputs;
-    assert!(Arc::ptr_eq(&one.payloads[0].1, &other.payloads[0].1));
+    let [first, second] = &outputs;
+    assert!(Arc::ptr_eq(&first.payloads[0].1, &second.payloads[0].1));
 }
 
 proptest! {
     #[test]
-    fn all_bytes_come_out_in_order_however_the_socket_takes_them(
-        payloads in prop::collection::vec(
+    fn partial_writes_preserve_byte_order(
+        payload_sizes in prop::collection::vec(
             prop_oneof![0..40_usize, LARGE_PAYLOAD_BYTES..3 * LARGE_PAYLOAD_BYTES], 1..80),
-        steps in prop::collection::vec(1..6_000_usize, 1..50),
+        write_limits in prop::collection::vec(1..6_000_usize, 1..50),
     ) {
         let mut output = Output::default();
         let mut expected = Vec::new();
-        for (at, bytes) in payloads.iter().enumerate() {
-            put(&mut output, &mut expected, &vec![at as u8; *bytes]);
+        for (index, size) in payload_sizes.iter().enumerate() {
+            push_publish(&mut output, &mut expected, &vec![index as u8; *size]);
         }
-        let mut socket = Socket { taken: Vec::new(), steps: Vec::new() };
-        for step in steps.iter().cycle().take(100_000) {
-            socket.steps.push(*step);
-            let written = output.write_to(&mut socket).unwrap();
-            prop_assert_eq!(output.pending(), expected.len() - socket.taken.len());
-            if written == Written::All {
+        let mut socket = FakeSocket { received: Vec::new(), write_limits: Vec::new() };
+        for limit in write_limits.iter().cycle().take(100_000) {
+            socket.write_limits.push(*limit);
+            let status = output.write_to(&mut socket).unwrap();
+            prop_assert_eq!(output.pending_bytes(), expected.len() - socket.received.len());
+            if status == WriteStatus::Complete {
                 break;
             }
         }
         prop_assert!(output.is_empty());
-        prop_assert!(socket.taken == expected);
+        prop_assert!(socket.received == expected);
     }
 }

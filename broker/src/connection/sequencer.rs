@@ -39,26 +39,27 @@ pub(crate) struct Barriers {
 
 #[derive(Debug)]
 pub(crate) struct QueuedPacket {
-    first: u8,
+    first_byte: u8,
     body: Box<[u8]>,
 }
 
 impl QueuedPacket {
     pub(crate) fn frame(&self) -> Frame<'_> {
         Frame {
-            first: self.first,
+            first_byte: self.first_byte,
             body: &self.body,
         }
     }
 }
 
+/// Per-connection queue (the backlog) of packets that were read but cannot be processed yet.
 #[derive(Debug, Default)]
 pub(crate) struct Sequencer {
     /// `None` while empty, to keep idle connections small.
     backlog: Option<Box<Backlog>>,
     /// SUBSCRIBE and UNSUBSCRIBE packets that were started and are not answered yet.
     pending_changes: u32,
-    /// The client has gone. The connection ends once the backlog has drained.
+    /// The client has disconnected. The connection ends once the backlog has drained.
     is_closed: bool,
     is_flushing: bool,
     /// Reads are paused at a packet that must wait and could not be queued.
@@ -92,7 +93,7 @@ impl Sequencer {
     fn is_blocked(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
         if frame.is_publish() {
             (self.pending_changes > 0 && !self.is_flushing)
-                || (barriers.is_fenced && frame.is_exactly_once())
+                || (barriers.is_fenced && frame.is_qos2_publish())
         } else {
             let follows_publish = (frame.is_subscription_change()
                 && barriers.has_unlogged_publishes)
@@ -107,13 +108,13 @@ impl Sequencer {
             let front = backlog.packets.front();
             self.pending_changes == 0
                 && backlog.changes == 0
-                && front.is_some_and(|packet| packet.frame().is_exactly_once())
+                && front.is_some_and(|packet| packet.frame().is_qos2_publish())
         })
     }
 
     pub(crate) fn has_queued_qos_2(&self) -> bool {
         let mut packets = self.backlog.iter().flat_map(|backlog| &backlog.packets);
-        packets.any(|packet| packet.frame().is_exactly_once())
+        packets.any(|packet| packet.frame().is_qos2_publish())
     }
 
     pub(crate) const fn is_stalled(&self) -> bool {
@@ -128,6 +129,7 @@ impl Sequencer {
         self.has_backlog() || self.is_stalled
     }
 
+    /// Records that a SUBSCRIBE or UNSUBSCRIBE has started and awaits its acknowledgement.
     pub(crate) const fn begin_change(&mut self) {
         self.pending_changes += 1;
     }
@@ -150,7 +152,7 @@ impl Sequencer {
         backlog.bytes += bytes;
         backlog.changes += usize::from(frame.is_subscription_change());
         backlog.packets.push_back(QueuedPacket {
-            first: frame.first,
+            first_byte: frame.first_byte,
             body: frame.body.into(),
         });
         true
@@ -190,7 +192,7 @@ impl Sequencer {
         budget.0 -= backlog.bytes;
         for packet in &backlog.packets {
             if keep(packet.frame()) {
-                // Always fits: it did before.
+                // Cannot fail, because the packet was within the limits before.
                 self.push(packet.frame(), budget);
             }
         }
@@ -235,27 +237,33 @@ mod tests {
     const SUBSCRIBE: Frame<'_> = frame(0x82);
     const DISCONNECT: Frame<'_> = frame(0xe0);
 
-    const fn frame(first: u8) -> Frame<'static> {
-        Frame { first, body: &[] }
+    const fn frame(first_byte: u8) -> Frame<'static> {
+        Frame {
+            first_byte,
+            body: &[],
+        }
     }
 
     #[test]
     fn only_acks_and_pings_overtake_a_waiting_publish() {
         let (mut sequencer, mut budget) = (Sequencer::default(), BacklogBudget::default());
-        let none = Barriers::default();
+        let no_barriers = Barriers::default();
         sequencer.begin_change();
-        assert!(!sequencer.must_wait(SUBSCRIBE, none));
-        assert!(sequencer.must_wait(PUBLISH, none));
+        assert!(!sequencer.must_wait(SUBSCRIBE, no_barriers));
+        assert!(sequencer.must_wait(PUBLISH, no_barriers));
         assert!(sequencer.push(PUBLISH, &mut budget));
-        for first in [0x40, 0x50, 0x70, 0xc0] {
-            assert!(!sequencer.must_wait(frame(first), none));
+        for first_byte in [0x40, 0x50, 0x70, 0xc0] {
+            assert!(!sequencer.must_wait(frame(first_byte), no_barriers));
         }
-        for first in [0x30, 0x62, 0x82, 0xa2, 0xe0, 0xf0] {
-            assert!(sequencer.must_wait(frame(first), none));
+        for first_byte in [0x30, 0x62, 0x82, 0xa2, 0xe0, 0xf0] {
+            assert!(sequencer.must_wait(frame(first_byte), no_barriers));
         }
-        assert!(sequencer.pop(none, &mut budget).is_none());
+        assert!(sequencer.pop(no_barriers, &mut budget).is_none());
         sequencer.end_change();
-        assert_eq!(sequencer.pop(none, &mut budget).unwrap().frame(), PUBLISH);
+        assert_eq!(
+            sequencer.pop(no_barriers, &mut budget).unwrap().frame(),
+            PUBLISH
+        );
         assert!(!sequencer.may_delay(PUBLISH, false));
         assert_eq!(budget.0, 0);
     }

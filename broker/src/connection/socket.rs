@@ -1,4 +1,4 @@
-//! What a connection's bytes go over.
+//! The non-blocking socket under a client connection: TCP, or a Unix socket bridged to QUIC.
 
 use std::io::ErrorKind::{Interrupted, WouldBlock};
 use std::io::{self, IoSlice, Read, Write};
@@ -12,21 +12,23 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(TcpStream),
-    /// The near end of a bridge to the streams of a QUIC connection.
+    /// The reactor's end of a socket pair. At the other end, a bridge task relays bytes to and from
+    /// the streams of a QUIC connection.
     Bridge {
         stream: UnixStream,
-        /// Whether the client has shown a certificate that counts.
-        is_certified: bool,
-        /// The bridge learns that nobody is here any more when it is dropped.
-        _presence: oneshot::Sender<()>,
+        /// Whether the client presented a verified certificate in the QUIC handshake.
+        has_verified_cert: bool,
+        /// Dropping this tells the bridge that the reactor has released the connection.
+        _drop_guard: oneshot::Sender<()>,
     },
 }
 
+/// The result of peeking at a socket's next byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum Peeked {
     Byte(u8),
-    End,
-    /// Nothing yet, or nobody can say.
+    Eof,
+    /// No data is available yet, or the socket is a bridge, which is not peeked.
     Unknown,
 }
 
@@ -35,35 +37,35 @@ impl Socket {
         matches!(self, Self::Bridge { .. })
     }
 
-    pub(crate) const fn is_certified(&self) -> bool {
+    pub(crate) const fn has_verified_cert(&self) -> bool {
         matches!(
             self,
             Self::Bridge {
-                is_certified: true,
+                has_verified_cert: true,
                 ..
             }
         )
     }
 
-    /// What is written goes out at once: acknowledgements are small and must not wait
-    /// for each other.
-    pub(crate) fn hurry(&self) {
+    /// Disables Nagle's algorithm, so that small packets such as acknowledgements are sent
+    /// immediately.
+    pub(crate) fn set_nodelay(&self) {
         if let Self::Tcp(stream) = self {
             let _ = stream.set_nodelay(true);
         }
     }
 
-    /// What will be read next, without taking it.
-    pub(crate) fn next(&self) -> Next {
+    /// Returns the next byte without consuming it. A socket error counts as end of file.
+    pub(crate) fn peek(&self) -> Peeked {
         let Self::Tcp(stream) = self else {
-            return Next::Unknown;
+            return Peeked::Unknown;
         };
         let mut byte = [0];
         match stream.peek(&mut byte) {
-            Ok(0) => Next::End,
-            Ok(_) => Next::Byte(byte[0]),
-            Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => Next::Unknown,
-            Err(_) => Next::End,
+            Ok(0) => Peeked::Eof,
+            Ok(_) => Peeked::Byte(byte[0]),
+            Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => Peeked::Unknown,
+            Err(_) => Peeked::Eof,
         }
     }
 
@@ -115,12 +117,22 @@ impl Write for Socket {
 }
 
 impl Source for Socket {
-    fn register(&mut self, registry: &Registry, token: Token, wants: Interest) -> io::Result<()> {
-        self.source().register(registry, token, wants)
+    fn register(
+        &mut self,
+        registry: &Registry,
+        token: Token,
+        interest: Interest,
+    ) -> io::Result<()> {
+        self.source().register(registry, token, interest)
     }
 
-    fn reregister(&mut self, registry: &Registry, token: Token, wants: Interest) -> io::Result<()> {
-        self.source().reregister(registry, token, wants)
+    fn reregister(
+        &mut self,
+        registry: &Registry,
+        token: Token,
+        interest: Interest,
+    ) -> io::Result<()> {
+        self.source().reregister(registry, token, interest)
     }
 
     fn deregister(&mut self, registry: &Registry) -> io::Result<()> {

@@ -1,8 +1,8 @@
-//! Batches the reads of sessions that lag behind the tail of a shard.
+//! Batches the reads of persistent sessions that lag behind the tail of a message log shard.
 //!
-//! A reactor has at most one catch-up read in flight per shard, however many sessions lag. A read
-//! starts at one session's offset and includes the sessions ahead of it, so that they share one
-//! scan of the log. Reads alternate between two starting points:
+//! A reactor (broker thread) has at most one catch-up read in flight per shard, however many
+//! sessions lag. A read starts at one session's offset and includes the sessions ahead of it, so
+//! that they share one scan of the log. Reads alternate between two starting points:
 //!
 //! - the lowest offset, which merges sessions into ever larger batches;
 //! - the session that has waited longest, so that a deep backlog cannot starve the others.
@@ -22,7 +22,8 @@ pub(crate) struct CatchUpCursor {
     pub(crate) client: ClientId,
     /// The first message that the session has not seen.
     pub(crate) offset: Offset,
-    /// The revision at which this node claimed the session. The core must have applied it.
+    /// The cluster state revision at which this node became the session's owner. The core node that
+    /// serves the read must have applied it.
     pub(crate) claimed_at: Revision,
 }
 
@@ -86,15 +87,15 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
         let mut read = LogRead {
             shard,
             from: start.0,
-            known: Revision::default(),
+            min_revision: Revision::default(),
             sessions: Vec::new(),
-            is_urgent: false,
+            no_wait: false,
         };
         let mut bytes = 0;
         for (offset, id) in self.by_offset.range(start..).take(LogRead::MAX_SESSIONS) {
             let (_, cursor) = &self.entries[id];
             self.in_flight.push(*id);
-            read.known = read.known.max(cursor.claimed_at);
+            read.min_revision = read.min_revision.max(cursor.claimed_at);
             read.sessions.push((cursor.client.clone(), *offset));
             bytes += cursor.client.as_str().len();
             if bytes >= MAX_CLIENT_ID_BYTES {
@@ -143,7 +144,7 @@ mod tests {
     }
 
     fn finish(queue: &mut CatchUpQueue<usize>, next: u64, skipped: &[u32]) -> Vec<usize> {
-        let mut response = MessageBatch::nothing(Offset::new(next));
+        let mut response = MessageBatch::empty(Offset::new(next));
         response.skipped = skipped.to_vec();
         queue.finish_read(Some(&response)).into_keys().collect()
     }
@@ -173,7 +174,7 @@ mod tests {
     #[test]
     fn response_does_not_advance_skipped_requeued_or_removed_sessions() {
         let mut queue = queue([1, 2, 3, 4]);
-        assert_eq!(queue.start_read(0).unwrap().known, Revision::new(4));
+        assert_eq!(queue.start_read(0).unwrap().min_revision, Revision::new(4));
         queue.push(1, cursor(2));
         queue.remove(2);
         assert_eq!(finish(&mut queue, 100, &[0]), [3]);

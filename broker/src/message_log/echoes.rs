@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_model::ids::Offset;
 
-use crate::kept_session::Reading;
+use crate::persistent_session::ReadState;
 use crate::session_table::SessionKey;
 
 /// The sessions of one reactor that expect an echo.
@@ -49,7 +49,7 @@ impl Echoes {
     pub(crate) fn remove_if_caught_up(
         &mut self,
         session: SessionKey,
-        cursors: &[Reading],
+        cursors: &[ReadState],
         tail: &[Offset],
         appended: impl FnOnce(usize) -> Offset,
     ) {
@@ -62,12 +62,12 @@ impl Echoes {
         // drains only on acks from the client, so waiting could deadlock.
         let is_paused = matches!(
             cursors[shard],
-            Reading::Apart {
-                is_asked: false,
+            ReadState::CatchingUp {
+                is_queued: false,
                 ..
             }
         );
-        if is_paused || cursors[shard].next(tail[shard]) >= end {
+        if is_paused || cursors[shard].next_offset(tail[shard]) >= end {
             self.remove(session);
         }
     }

@@ -1,10 +1,18 @@
-//! The cluster's message log, as this node's clients write to it and read it.
+//! The broker's client for the message log: the sharded, replicated log that stores messages for
+//! persistent sessions. The log itself lives on the core nodes.
+//!
+//! - `writer` batches appends to a shard.
+//! - `tail` follows the end of a shard on behalf of all up-to-date sessions.
+//! - `catch_up` batches the reads of sessions that lag behind.
+//! - `group_consumer` fetches and acknowledges messages for shared subscriptions.
+//! - `echoes` tracks messages that a session publishes to itself.
+//! - `driver` sends the requests and passes the responses to the reactors (broker threads).
 
 mod catch_up;
+mod driver;
 mod echoes;
-mod pull;
+mod group_consumer;
 mod tail;
-mod traffic;
 mod writer;
 
 use std::sync::OnceLock;
@@ -12,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub(crate) use catch_up::{CatchUpCursor, CatchUpQueue};
 pub(crate) use echoes::Echoes;
-pub(crate) use pull::{GroupConsumer, MemberStatus};
+pub(crate) use group_consumer::{GroupConsumer, MemberStatus};
 use quorate_model::ids::Offset;
 use quorate_model::message_log::LogLayout;
 pub(crate) use quorate_model::message_log::Record;
@@ -22,10 +30,12 @@ pub(crate) use writer::{LogWaiter, LogWaiters, LogWriter};
 
 use crate::control_plane::ControlPlane;
 
+/// The message log state shared by all reactors of this node.
 #[derive(Debug, Default)]
 pub(crate) struct MessageLog {
     shards: OnceLock<Box<[LogShard]>>,
-    /// There may be something that it has to keep. From then on everybody looks.
+    /// Set for good once the cluster may have subscriptions served from the log. Until then,
+    /// publishing skips the check for them.
     is_used: AtomicBool,
 }
 
@@ -44,25 +54,26 @@ impl LogShard {
 }
 
 impl MessageLog {
-    /// None while the cluster has none, as far as this node knows.
+    /// Returns the shards, creating their local state on first use. `None` while this node's view
+    /// of the cluster has no message log.
     pub(crate) fn open(&self, control: &dyn ControlPlane) -> Option<&[LogShard]> {
         if let Some(shards) = self.shards.get() {
             return Some(shards);
         }
-        let mut count = 0;
+        let mut shard_count = 0;
         control.view(&mut |view| {
-            count = LogLayout::of(view).map_or(0, |layout| layout.shards);
+            shard_count = LogLayout::from_view(view).map_or(0, |layout| layout.shards);
         });
-        let new = || (0..count).map(|_| LogShard::default()).collect();
-        (count > 0).then(|| &**self.shards.get_or_init(new))
+        let create_shards = || (0..shard_count).map(|_| LogShard::default()).collect();
+        (shard_count > 0).then(|| &**self.shards.get_or_init(create_shards))
     }
 
-    /// None before it was opened.
+    /// Returns the shards; empty until `open` has succeeded.
     pub(crate) fn shards(&self) -> &[LogShard] {
         self.shards.get().map_or(&[], |shards| shards)
     }
 
-    pub(crate) fn use_it(&self) {
+    pub(crate) fn mark_used(&self) {
         self.is_used.store(true, Ordering::Release);
     }
 
@@ -71,11 +82,12 @@ impl MessageLog {
         self.is_used.load(Ordering::Acquire)
     }
 
-    /// Where a new session begins. None while that is not known.
-    pub(crate) fn ends(&self) -> Option<Vec<Cursor>> {
+    /// Returns a cursor at the end of each shard, which is where a new session starts. `None` while
+    /// any shard's end is unknown.
+    pub(crate) fn end_cursors(&self) -> Option<Vec<Cursor>> {
         let shards = (0..).zip(self.shards());
-        let ends = shards.map(|(shard, it)| {
-            let next = it.tail.end()?;
+        let end_cursors = shards.map(|(shard, log_shard)| {
+            let next = log_shard.tail.end()?;
             Some(Cursor {
                 shard,
                 next,
@@ -83,10 +95,11 @@ impl MessageLog {
                 received: Vec::new(),
             })
         });
-        ends.collect()
+        end_cursors.collect()
     }
 
-    pub(crate) fn is_written(&self) -> bool {
+    /// Returns whether no write is queued or in flight.
+    pub(crate) fn is_flushed(&self) -> bool {
         self.shards().iter().all(|shard| shard.writer.is_empty())
     }
 }

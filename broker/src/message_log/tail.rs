@@ -1,209 +1,219 @@
-//! The end of one shard of the log, as far as this node has read it for all its clients.
+//! Follows the end of one message log shard on behalf of all up-to-date (*tailing*) sessions of
+//! this node.
 //!
 //! ```text
-//! Question ──> a core ──> Round ──> every reactor: sessions that read along get their messages
-//!    ^                                        |
-//!    `───────────── when all are done <───────'   and those that have caught up join them
+//! FetchRequest ──> core node ──> TailBatch ──> every reactor thread: tailing sessions get
+//!      ^                                       their messages, caught-up sessions join them
+//!      |                                                     |
+//!      `───────────── when all reactors are done <───────────'
 //! ```
 //!
-//! One question is held back until there is something that some client wants. Each reactor says
-//! when it has handed out the answer, so nothing piles up here.
+//! A fetch is a long poll: the core holds it until there is a message for some session here. The
+//! next fetch is sent only after every reactor has dispatched the batch, so batches cannot pile up.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::{LogRead, MessageBatch};
 
-/// Who is no further behind may read along.
-const NEAR: u64 = 1_024;
-/// Questions that wait at a core. Another one is asked in place of the last if a session wants to
-/// read along that the last one did not know of.
-const MOST_UNANSWERED: usize = 8;
+/// A session at most this many messages behind the end may join the tail.
+const MAX_JOIN_LAG: u64 = 1_024;
+/// The maximum number of outstanding fetches. There can be several, because a joining session
+/// supersedes the current long poll with a fetch that includes it.
+const MAX_IN_FLIGHT: usize = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tail(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// All reactors have handed out what comes before it. None while nobody knows the end.
+    /// The offset up to which the shard has been fetched. `None` until its end is known.
     next: Option<Offset>,
-    /// What has to be known of this node's clients.
-    known: Revision,
-    /// The first message that those want who are to read along from now on.
-    wish: Option<Offset>,
-    /// Of the last question.
-    round: u64,
-    /// Whether the last question waits for an answer that nobody holds back.
+    /// The cluster state revision that the core must have applied to know this node's sessions.
+    min_revision: Revision,
+    /// The lowest offset needed by the sessions waiting to join.
+    join_from: Option<Offset>,
+    /// The sequence number of the latest fetch. Responses to earlier ones are discarded.
+    seq: u64,
+    /// The latest fetch is in flight and is not a long poll.
     is_urgent: bool,
-    unanswered: usize,
-    /// Reactors that have not handed out the last answer.
-    busy: usize,
-    /// The last answer was for those who are behind: the others have their turn.
-    has_helped: bool,
+    in_flight: usize,
+    /// The number of reactors still dispatching the latest batch.
+    busy_reactors: usize,
+    /// The latest batch ended before the tail and so served only joining sessions. The next fetch
+    /// serves the tailing ones.
+    last_was_for_joiners: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FetchRequest {
-    round: u64,
+    seq: u64,
     pub(crate) from: Offset,
-    pub(crate) known: Revision,
-    /// A session waits for it, also if there is nothing.
+    pub(crate) min_revision: Revision,
+    /// A joining session is waiting, so the core must respond at once, even with no messages.
     pub(crate) is_urgent: bool,
 }
 
-/// What has come to the shard, for all reactors.
+/// The messages returned by one fetch, shared by all reactors.
 #[derive(Debug)]
 pub(crate) struct TailBatch {
     pub(crate) shard: u8,
-    question: FetchRequest,
-    pub(crate) portion: MessageBatch,
-    /// With it, whoever reads along has all before that message.
-    pub(crate) reach: Offset,
+    request: FetchRequest,
+    pub(crate) batch: MessageBatch,
+    /// After this batch, tailing sessions have all messages before this offset.
+    pub(crate) tail_offset: Offset,
 }
 
-/// What follows from an answer.
+/// What the caller must do after a fetch has completed.
 #[derive(Debug)]
 pub(crate) enum FetchOutcome {
-    /// Another question was asked meanwhile.
-    Nothing,
-    /// Another question was asked meanwhile, and there is room for one more that somebody waits for.
-    Ask(FetchRequest),
-    /// It is known where the shard ends, and what is to be asked next.
-    End(FetchRequest),
-    Round(TailBatch),
+    /// Nothing: a newer fetch has replaced this one.
+    Superseded,
+    /// A newer fetch has replaced this one, but joining sessions were waiting for a free slot: send
+    /// this request.
+    Refetch(FetchRequest),
+    /// The initial request for the shard's end has completed: notify the reactors and send this
+    /// request.
+    EndOffset(FetchRequest),
+    /// Pass this batch to every reactor.
+    Batch(TailBatch),
 }
 
 impl TailBatch {
-    /// Whether it has all that a session wants which has all before that message, and is served
-    /// here since that entry.
-    pub(crate) fn covers(&self, next: Offset, since: Revision) -> bool {
-        self.question.from <= next && self.question.known >= since
+    /// Returns whether the batch has no gap for a session that is at offset `next` and that this
+    /// node has owned since revision `claimed_at`.
+    pub(crate) fn covers(&self, next: Offset, claimed_at: Revision) -> bool {
+        self.request.from <= next && self.request.min_revision >= claimed_at
     }
 
-    /// Whether it has brought anybody further.
-    pub(crate) fn is_progress(&self) -> bool {
-        !self.portion.is_empty() || self.portion.next > self.question.from
+    /// Returns whether the batch has messages or advances the offset.
+    pub(crate) fn made_progress(&self) -> bool {
+        !self.batch.is_empty() || self.batch.next > self.request.from
     }
 
-    /// Whether it says no more than that there is nothing: at that core, which may know less than
-    /// others.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.question.is_urgent && self.portion.is_empty()
+    /// Returns whether an urgent fetch came back empty. That does not prove that there are no newer
+    /// messages, because the responding core may lag behind the others.
+    pub(crate) fn is_empty_urgent_response(&self) -> bool {
+        self.request.is_urgent && self.batch.is_empty()
     }
 }
 
 impl Tail {
-    /// Where the shard ends, or ended a moment ago.
+    /// Returns the last known end offset of the shard.
     pub(crate) fn end(&self) -> Option<Offset> {
         self.lock().next
     }
 
-    /// The first question, if it has not been asked.
-    pub(crate) fn begin(&self) -> Option<FetchRequest> {
+    /// Returns the initial request, for the shard's end offset, unless it has already been sent.
+    pub(crate) fn start(&self) -> Option<FetchRequest> {
         let mut state = self.lock();
-        (state.round == 0).then(|| state.ask(LogRead::END, false))
+        (state.seq == 0).then(|| state.new_fetch(LogRead::END, false))
     }
 
-    /// Whether a session that has all before that message should read along.
+    /// Returns whether a session at offset `next` is close enough to the end to join the tail.
     pub(crate) fn is_near(&self, next: Offset) -> bool {
         let end = self.lock().next.unwrap_or_default();
-        end.get().saturating_sub(next.get()) <= NEAR
+        end.get().saturating_sub(next.get()) <= MAX_JOIN_LAG
     }
 
-    /// A session is to read along. Returns what has to be asked for it at once: nothing while others
-    /// are about to get an answer.
-    pub(crate) fn join(&self, next: Offset, since: Revision) -> Option<FetchRequest> {
+    /// Registers a session that wants to join the tail at offset `next`. Returns a fetch to send
+    /// now, or `None` if the session has to wait for a later one.
+    pub(crate) fn join(&self, next: Offset, claimed_at: Revision) -> Option<FetchRequest> {
         let mut state = self.lock();
-        state.wish(next);
-        state.known = state.known.max(since);
-        let may_ask = state.next.is_some() && state.unanswered < MOST_UNANSWERED;
-        (may_ask && state.is_held_back()).then(|| state.ask_next())
+        state.request_join_from(next);
+        state.min_revision = state.min_revision.max(claimed_at);
+        let can_fetch = state.next.is_some() && state.in_flight < MAX_IN_FLIGHT;
+        (can_fetch && state.is_long_polling()).then(|| state.next_fetch())
     }
 
-    /// None stands for no answer: it is asked again.
-    pub(crate) fn on_answer(
+    /// Handles the response to `request`. `batch` is `None` if the fetch failed, which leads to a
+    /// retry.
+    pub(crate) fn on_response(
         &self,
         shard: u8,
-        question: FetchRequest,
-        portion: Option<MessageBatch>,
+        request: FetchRequest,
+        batch: Option<MessageBatch>,
         reactors: usize,
     ) -> FetchOutcome {
         let mut state = self.lock();
-        state.unanswered -= 1;
-        if question.round != state.round {
-            return match state.is_held_back() && state.wish.is_some() {
-                true => FetchOutcome::Ask(state.ask_next()),
-                false => FetchOutcome::Nothing,
+        state.in_flight -= 1;
+        if request.seq != state.seq {
+            return match state.is_long_polling() && state.join_from.is_some() {
+                true => FetchOutcome::Refetch(state.next_fetch()),
+                false => FetchOutcome::Superseded,
             };
         }
         state.is_urgent = false;
-        let portion = portion.unwrap_or_else(|| MessageBatch::nothing(question.from));
-        if question.from == LogRead::END {
-            if portion.next != LogRead::END {
-                state.advance(portion.next);
+        let batch = batch.unwrap_or_else(|| MessageBatch::empty(request.from));
+        if request.from == LogRead::END {
+            if batch.next != LogRead::END {
+                state.advance(batch.next);
             }
-            return FetchOutcome::End(state.ask_next());
+            return FetchOutcome::EndOffset(state.next_fetch());
         }
-        state.has_helped = state.next > Some(portion.next);
-        let reach = state.advance(portion.next);
-        state.busy = reactors;
-        FetchOutcome::Round(TailBatch {
+        state.last_was_for_joiners = state.next > Some(batch.next);
+        let tail_offset = state.advance(batch.next);
+        state.busy_reactors = reactors;
+        FetchOutcome::Batch(TailBatch {
             shard,
-            question,
-            portion,
-            reach,
+            request,
+            batch,
+            tail_offset,
         })
     }
 
-    /// A reactor has handed out the last answer. The last one gets the next question.
-    pub(crate) fn finish(&self) -> Option<FetchRequest> {
+    /// Records that a reactor has dispatched the latest batch. The last reactor to do so gets the
+    /// next fetch to send.
+    pub(crate) fn finish_dispatch(&self) -> Option<FetchRequest> {
         let mut state = self.lock();
-        state.busy -= 1;
-        (state.busy == 0).then(|| state.ask_next())
+        state.busy_reactors -= 1;
+        (state.busy_reactors == 0).then(|| state.next_fetch())
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it is held.
+        // No code panics while holding the lock, so poisoning can be ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl State {
-    /// Whoever is behind does not have the others wait.
+    /// Moves the tail forward and returns it. A batch for lagging sessions never moves it back.
     fn advance(&mut self, next: Offset) -> Offset {
-        let next = self.next.map_or(next, |before| before.max(next));
+        let next = self.next.map_or(next, |previous| previous.max(next));
         self.next = Some(next);
         next
     }
 
-    /// Whether the last question is answered only when there is something.
-    const fn is_held_back(&self) -> bool {
-        self.busy == 0 && !self.is_urgent
+    /// Returns whether the latest fetch is a long poll, which completes only when there are
+    /// messages.
+    const fn is_long_polling(&self) -> bool {
+        self.busy_reactors == 0 && !self.is_urgent
     }
 
-    fn wish(&mut self, from: Offset) {
-        self.wish = Some(self.wish.map_or(from, |wish| wish.min(from)));
+    fn request_join_from(&mut self, from: Offset) {
+        self.join_from = Some(self.join_from.map_or(from, |join_from| join_from.min(from)));
     }
 
-    fn ask_next(&mut self) -> FetchRequest {
+    fn next_fetch(&mut self) -> FetchRequest {
         let next = self.next.unwrap_or(LogRead::END);
-        if std::mem::take(&mut self.has_helped) {
-            // In a storm, somebody is behind all the time.
-            return self.ask(next, self.wish.is_some());
+        if std::mem::take(&mut self.last_was_for_joiners) {
+            // During a reconnect storm some session is always joining; do not starve the tailing
+            // ones.
+            return self.new_fetch(next, self.join_from.is_some());
         }
-        let wish = self.wish.take();
-        let from = wish.map_or(next, |wish| wish.min(next));
-        self.ask(from, wish.is_some())
+        let join_from = self.join_from.take();
+        let from = join_from.map_or(next, |join_from| join_from.min(next));
+        self.new_fetch(from, join_from.is_some())
     }
 
-    fn ask(&mut self, from: Offset, is_urgent: bool) -> FetchRequest {
-        self.round += 1;
-        self.unanswered += 1;
+    fn new_fetch(&mut self, from: Offset, is_urgent: bool) -> FetchRequest {
+        self.seq += 1;
+        self.in_flight += 1;
         self.is_urgent = is_urgent;
         FetchRequest {
-            round: self.round,
+            seq: self.seq,
             from,
-            known: self.known,
+            min_revision: self.min_revision,
             is_urgent,
         }
     }
@@ -213,114 +223,123 @@ impl State {
 mod tests {
     use super::*;
 
-    fn at(number: u64) -> Offset {
+    fn offset(number: u64) -> Offset {
         Offset::new(number)
     }
 
-    fn portion(next: u64) -> Option<MessageBatch> {
-        Some(MessageBatch::nothing(at(next)))
+    fn response(next: u64) -> Option<MessageBatch> {
+        Some(MessageBatch::empty(offset(next)))
     }
 
-    fn begun(end: u64) -> (Tail, FetchRequest) {
+    fn started_tail(end: u64) -> (Tail, FetchRequest) {
         let tail = Tail::default();
-        let first = tail.begin().unwrap();
-        assert!(tail.begin().is_none());
+        let first = tail.start().unwrap();
+        assert!(tail.start().is_none());
         assert_eq!((first.from, tail.end()), (LogRead::END, None));
-        let FetchOutcome::End(next) = tail.on_answer(0, first, portion(end), 2) else {
-            panic!("the end was asked for");
+        let FetchOutcome::EndOffset(next) = tail.on_response(0, first, response(end), 2) else {
+            panic!("expected the end offset");
         };
-        assert_eq!((next.from, tail.end()), (at(end), Some(at(end))));
+        assert_eq!((next.from, tail.end()), (offset(end), Some(offset(end))));
         (tail, next)
     }
 
     #[test]
-    fn the_next_is_asked_when_all_have_handed_out_the_last() {
-        let (tail, question) = begun(7);
-        let FetchOutcome::Round(round) = tail.on_answer(0, question, portion(9), 2) else {
-            panic!("the last question was answered");
+    fn next_fetch_waits_for_all_reactors() {
+        let (tail, request) = started_tail(7);
+        let FetchOutcome::Batch(tail_batch) = tail.on_response(0, request, response(9), 2) else {
+            panic!("expected a batch");
         };
-        assert!(round.covers(at(7), Revision::default()));
-        assert!(!round.covers(at(6), Revision::default()));
-        assert_eq!(tail.finish(), None);
-        assert_eq!(tail.finish().unwrap().from, at(9));
+        assert!(tail_batch.covers(offset(7), Revision::default()));
+        assert!(!tail_batch.covers(offset(6), Revision::default()));
+        assert_eq!(tail.finish_dispatch(), None);
+        assert_eq!(tail.finish_dispatch().unwrap().from, offset(9));
     }
 
     #[test]
-    fn who_joins_is_asked_for_at_once() {
-        let (tail, held_back) = begun(100);
-        let question = tail.join(at(90), Revision::new(5)).unwrap();
-        assert_eq!((question.from, question.known), (at(90), Revision::new(5)));
+    fn joining_session_triggers_immediate_fetch() {
+        let (tail, long_poll) = started_tail(100);
+        let request = tail.join(offset(90), Revision::new(5)).unwrap();
+        assert_eq!(
+            (request.from, request.min_revision),
+            (offset(90), Revision::new(5))
+        );
         assert!(matches!(
-            tail.on_answer(0, held_back, portion(101), 1),
-            FetchOutcome::Nothing
+            tail.on_response(0, long_poll, response(101), 1),
+            FetchOutcome::Superseded
         ));
-        let FetchOutcome::Round(round) = tail.on_answer(0, question, portion(101), 1) else {
-            panic!("the last question was answered");
+        let FetchOutcome::Batch(tail_batch) = tail.on_response(0, request, response(101), 1) else {
+            panic!("expected a batch");
         };
-        assert!(round.covers(at(90), Revision::new(5)));
-        assert!(!round.covers(at(90), Revision::new(6)));
-        // While it is handed out, nothing is asked.
-        assert_eq!(tail.join(at(95), Revision::new(6)), None);
-        let next = tail.finish().unwrap();
-        assert_eq!((next.from, next.known), (at(95), Revision::new(6)));
+        assert!(tail_batch.covers(offset(90), Revision::new(5)));
+        assert!(!tail_batch.covers(offset(90), Revision::new(6)));
+        // No fetch is sent while a batch is being dispatched.
+        assert_eq!(tail.join(offset(95), Revision::new(6)), None);
+        let next = tail.finish_dispatch().unwrap();
+        assert_eq!(
+            (next.from, next.min_revision),
+            (offset(95), Revision::new(6))
+        );
     }
 
     #[test]
-    fn who_joins_waits_for_others_and_not_for_news() {
-        let (tail, held_back) = begun(100);
-        let first = tail.join(at(90), Revision::default()).unwrap();
-        assert_eq!(tail.join(at(80), Revision::default()), None);
-        let FetchOutcome::Round(round) = tail.on_answer(0, first, portion(95), 1) else {
-            panic!("the last question was answered");
+    fn joiners_alternate_with_tailing_sessions_without_long_polling() {
+        let (tail, long_poll) = started_tail(100);
+        let first = tail.join(offset(90), Revision::default()).unwrap();
+        assert_eq!(tail.join(offset(80), Revision::default()), None);
+        let FetchOutcome::Batch(tail_batch) = tail.on_response(0, first, response(95), 1) else {
+            panic!("expected a batch");
         };
-        // Nobody who has no more than that reads along.
-        assert_eq!((round.portion.next, round.reach), (at(95), at(100)));
-        let next = tail.finish().unwrap();
-        // The others go on from where they were.
-        assert_eq!((next.from, next.is_urgent), (at(100), true));
-        assert_eq!(tail.join(at(99), Revision::default()), None);
+        // The batch ends before the tail, so it is not enough to start tailing.
+        assert_eq!(
+            (tail_batch.batch.next, tail_batch.tail_offset),
+            (offset(95), offset(100))
+        );
+        let next = tail.finish_dispatch().unwrap();
+        // The tailing sessions continue from their own offset.
+        assert_eq!((next.from, next.is_urgent), (offset(100), true));
+        assert_eq!(tail.join(offset(99), Revision::default()), None);
         assert!(matches!(
-            tail.on_answer(0, next, portion(100), 1),
-            FetchOutcome::Round(_)
+            tail.on_response(0, next, response(100), 1),
+            FetchOutcome::Batch(_)
         ));
-        let next = tail.finish().unwrap();
-        assert_eq!((next.from, next.is_urgent), (at(80), true));
+        let next = tail.finish_dispatch().unwrap();
+        assert_eq!((next.from, next.is_urgent), (offset(80), true));
         assert!(matches!(
-            tail.on_answer(0, held_back, portion(100), 1),
-            FetchOutcome::Nothing
+            tail.on_response(0, long_poll, response(100), 1),
+            FetchOutcome::Superseded
         ));
     }
 
     #[test]
-    fn a_storm_is_asked_for_a_few_times() {
-        let (tail, first) = begun(100);
-        let join = || tail.join(at(99), Revision::default());
-        while let Some(question) = join() {
+    fn burst_of_joins_is_limited_to_max_in_flight() {
+        let (tail, first) = started_tail(100);
+        let join = || tail.join(offset(99), Revision::default());
+        while let Some(request) = join() {
             assert!(matches!(
-                tail.on_answer(0, question, portion(100), 1),
-                FetchOutcome::Round(_)
+                tail.on_response(0, request, response(100), 1),
+                FetchOutcome::Batch(_)
             ));
-            tail.finish().unwrap();
+            tail.finish_dispatch().unwrap();
         }
-        assert_eq!(tail.lock().unanswered, MOST_UNANSWERED);
-        // Whoever has found no room gets the next.
-        let answered = tail.on_answer(0, first, portion(100), 1);
-        assert!(matches!(answered, FetchOutcome::Ask(next) if next.from == at(99)));
+        assert_eq!(tail.lock().in_flight, MAX_IN_FLIGHT);
+        // The freed slot goes to the session that could not get one.
+        let outcome = tail.on_response(0, first, response(100), 1);
+        assert!(matches!(outcome, FetchOutcome::Refetch(next) if next.from == offset(99)));
     }
 
     #[test]
-    fn what_is_not_answered_is_asked_again() {
+    fn failed_fetch_is_retried() {
         let tail = Tail::default();
-        let first = tail.begin().unwrap();
-        let FetchOutcome::End(again) = tail.on_answer(0, first, None, 2) else {
-            panic!("the end was asked for");
+        let first = tail.start().unwrap();
+        let FetchOutcome::EndOffset(retry) = tail.on_response(0, first, None, 2) else {
+            panic!("expected the end offset");
         };
-        assert_eq!((again.from, tail.end()), (LogRead::END, None));
-        let (tail, question) = begun(7);
-        let FetchOutcome::Round(round) = tail.on_answer(0, question, None, 1) else {
-            panic!("the last question was answered");
+        assert_eq!((retry.from, tail.end()), (LogRead::END, None));
+        let (tail, request) = started_tail(7);
+        let FetchOutcome::Batch(tail_batch) = tail.on_response(0, request, None, 1) else {
+            panic!("expected a batch");
         };
-        assert!(round.portion.is_empty());
-        assert_eq!(tail.finish().unwrap().from, at(7));
+        assert!(tail_batch.batch.is_empty());
+        assert_eq!(tail.finish_dispatch().unwrap().from, offset(7));
     }
 }

@@ -1,5 +1,9 @@
-//! What the reactors have for one shard of the log. It goes in batches: one is on its way while
-//! the next is gathered.
+//! Batches this node's writes to one shard of the message log. One batch is in flight while the
+//! next ones accumulate.
+//!
+//! A write either appends a message or, after a PUBREL, releases the packet ID by which the log
+//! deduplicates a QoS 2 publish. Both carry the session's ownership epoch, and the log ignores
+//! those with an outdated one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,144 +14,147 @@ use quorate_model::state::command::Command;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::session::AckToken;
 
-use crate::neighbours::PendingAckId;
-use crate::seat::ReactorNumber;
+use crate::peers::PendingAckId;
+use crate::session_addr::ReactorNumber;
 use crate::session_table::SessionKey;
 
-/// What one batch carries, unless a single message is larger.
-const BATCH_BYTES: usize = 1024 * 1024;
-/// With more than that gathered, nothing more is read from those who publish to it.
-const FULL_BYTES: usize = 16 * 1024 * 1024;
+/// The size limit of one batch, unless a single message is larger.
+const MAX_BATCH_BYTES: usize = 1024 * 1024;
+/// Once this much is queued, clients that publish to the shard are paused.
+const QUEUE_FULL_BYTES: usize = 16 * 1024 * 1024;
 
-/// What an id counts that is released.
+/// The size charged for releasing one packet ID.
 const RELEASE_BYTES: usize = 64;
 
-/// Who waits until something is written, in the terms of a reactor.
+/// What a reactor (broker thread) has to complete once a write has finished.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LogWaiter {
+    /// A publish that waits for its PUBACK or PUBREC.
     Message(PendingAckId),
-    /// A client whose message is complete then.
+    /// A PUBREL that waits for its PUBCOMP.
     Release {
         session: SessionKey,
-        number: SessionNumber,
-        ticket: AckToken,
+        session_number: SessionNumber,
+        ack_token: AckToken,
     },
 }
 
 pub(crate) type LogWaiters = Vec<(ReactorNumber, LogWaiter)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct LogWriter(Mutex<Gathered>);
+pub(crate) struct LogWriter(Mutex<Queue>);
 
 #[derive(Debug, Default)]
-struct Gathered {
+struct Queue {
     batches: VecDeque<LogBatch>,
     bytes: usize,
-    is_under_way: bool,
+    is_in_flight: bool,
 }
 
-/// What is written at once.
+/// The appends and releases that are written in one request.
 #[derive(Debug, Default)]
 pub(crate) struct LogBatch {
-    /// The latest view that any of the messages was matched with.
-    view: Revision,
-    released: Vec<PublishId>,
+    /// The highest cluster state revision against which any of the messages was routed.
+    view_revision: Revision,
+    released_ids: Vec<PublishId>,
     messages: MessageWriter,
-    /// Of topics, contents and ids.
+    /// The total size of the topics, contents and released IDs.
     pub(crate) bytes: usize,
-    /// An id is released that the next message may have.
+    /// Nothing more may be added, because the next message could conflict with a release in this
+    /// batch.
     is_closed: bool,
-    /// For whom ids are released, and under which epoch last.
-    releasing: BTreeMap<SessionId, Epoch>,
+    /// The sessions with a release in this batch, each with the epoch of its latest one.
+    release_epochs: BTreeMap<SessionId, Epoch>,
     pub(crate) waiters: LogWaiters,
 }
 
 impl LogWriter {
-    /// `view` is how far this node's view was when the message was found to be wanted. Says whether
-    /// its publisher should be held.
-    pub(crate) fn keep(
+    /// Queues a message that was routed against the cluster state at `view_revision`. Returns
+    /// whether the queue is full, so that the publisher should be paused.
+    pub(crate) fn append(
         &self,
         message: &StoredMessage<'_>,
-        view: Revision,
+        view_revision: Revision,
         waiter: Option<(ReactorNumber, LogWaiter)>,
     ) -> bool {
-        let mut gathered = self.lock();
-        if let (Some(id), Some(last)) = (message.id, gathered.batches.back_mut()) {
-            // Under a later epoch, it would make those void.
-            let released = last.releasing.get(&id.unreleased.session);
-            last.is_closed |= released.is_some_and(|epoch| *epoch < id.epoch);
+        let mut queue = self.lock();
+        if let (Some(id), Some(last)) = (message.id, queue.batches.back_mut()) {
+            // Releases are applied last, so a message with a newer epoch would invalidate them.
+            let release_epoch = last.release_epochs.get(&id.unreleased.session);
+            last.is_closed |= release_epoch.is_some_and(|epoch| *epoch < id.epoch);
         }
-        let bytes = message.topic.len() + message.rest.len();
-        let batch = gathered.batch(bytes);
+        let bytes = message.topic.len() + message.body.len();
+        let batch = queue.batch_with_capacity(bytes);
         batch.messages.add(message);
         batch.bytes += bytes;
-        batch.view = batch.view.max(view);
+        batch.view_revision = batch.view_revision.max(view_revision);
         batch.waiters.extend(waiter);
-        gathered.bytes += bytes;
-        gathered.is_full()
+        queue.bytes += bytes;
+        queue.is_full()
     }
 
-    /// The id may stand for another message from then on. Without a waiter, its client may use it
-    /// at once. Says whether that should be held.
+    /// Queues the release of a packet ID, after which it can identify a new message. Without a
+    /// waiter, the client may reuse the ID at once. Returns whether the client should be paused.
     pub(crate) fn release(
         &self,
         id: PublishId,
         waiter: Option<(ReactorNumber, LogWaiter)>,
     ) -> bool {
-        let mut gathered = self.lock();
-        let batch = gathered.batch(RELEASE_BYTES);
-        batch.released.push(id);
-        batch.releasing.insert(id.unreleased.session, id.epoch);
+        let mut queue = self.lock();
+        let batch = queue.batch_with_capacity(RELEASE_BYTES);
+        batch.released_ids.push(id);
+        batch.release_epochs.insert(id.unreleased.session, id.epoch);
         batch.bytes += RELEASE_BYTES;
         batch.is_closed = waiter.is_none();
         batch.waiters.extend(waiter);
-        gathered.bytes += RELEASE_BYTES;
-        gathered.is_full()
+        queue.bytes += RELEASE_BYTES;
+        queue.is_full()
     }
 
-    /// The next batch, unless one is on its way.
-    pub(crate) fn take(&self) -> Option<LogBatch> {
-        let mut gathered = self.lock();
-        if gathered.is_under_way {
+    /// Returns the next batch to write, unless one is in flight.
+    pub(crate) fn start_write(&self) -> Option<LogBatch> {
+        let mut queue = self.lock();
+        if queue.is_in_flight {
             return None;
         }
-        let batch = gathered.batches.pop_front()?;
-        gathered.is_under_way = true;
+        let batch = queue.batches.pop_front()?;
+        queue.is_in_flight = true;
         Some(batch)
     }
 
-    /// The last one is written, or never will be. Says whether those who are held may go on.
-    pub(crate) fn end(&self, bytes: usize) -> bool {
-        let mut gathered = self.lock();
-        let was_full = gathered.is_full();
-        gathered.is_under_way = false;
-        gathered.bytes -= bytes;
-        was_full && !gathered.is_full()
+    /// Records that the write in flight has succeeded or failed. Returns whether paused publishers
+    /// can resume.
+    pub(crate) fn finish_write(&self, bytes: usize) -> bool {
+        let mut queue = self.lock();
+        let was_full = queue.is_full();
+        queue.is_in_flight = false;
+        queue.bytes -= bytes;
+        was_full && !queue.is_full()
     }
 
-    /// Whether nothing is left to be written.
+    /// Returns whether no write is queued or in flight.
     pub(crate) fn is_empty(&self) -> bool {
-        let gathered = self.lock();
-        gathered.batches.is_empty() && !gathered.is_under_way
+        let queue = self.lock();
+        queue.batches.is_empty() && !queue.is_in_flight
     }
 
-    fn lock(&self) -> MutexGuard<'_, Gathered> {
-        // Nothing panics while it is held.
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        // No code panics while holding the lock, so poisoning can be ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Gathered {
+impl Queue {
     const fn is_full(&self) -> bool {
-        self.bytes >= FULL_BYTES
+        self.bytes >= QUEUE_FULL_BYTES
     }
 
-    /// The one that takes so much more.
-    fn batch(&mut self, bytes: usize) -> &mut LogBatch {
-        let has_room = self.batches.back().is_some_and(|last| {
-            !last.is_closed && (last.bytes == 0 || last.bytes + bytes <= BATCH_BYTES)
+    /// Returns the last batch if it can take `bytes` more, and otherwise starts a new one.
+    fn batch_with_capacity(&mut self, bytes: usize) -> &mut LogBatch {
+        let fits = self.batches.back().is_some_and(|last| {
+            !last.is_closed && (last.bytes == 0 || last.bytes + bytes <= MAX_BATCH_BYTES)
         });
-        if !has_room {
+        if !fits {
             self.batches.push_back(LogBatch::default());
         }
         let last = self.batches.len() - 1;
@@ -156,17 +163,17 @@ impl Gathered {
 }
 
 impl LogBatch {
-    /// Ids are released last: a message may have come under an older epoch, and would be void.
+    /// Releases go last: applied first, they would invalidate messages with an older epoch.
     pub(crate) fn into_commands(self) -> Vec<Command> {
         let mut commands = Vec::new();
         if !self.messages.is_empty() {
-            commands.push(Command::KeepMessages {
-                view: self.view,
+            commands.push(Command::Append {
+                view_revision: self.view_revision,
                 messages: self.messages.into_bytes(),
             });
         }
-        if !self.released.is_empty() {
-            let ids = self.released;
+        if !self.released_ids.is_empty() {
+            let ids = self.released_ids;
             commands.push(Command::ReleaseIds { ids });
         }
         commands
@@ -181,56 +188,56 @@ mod tests {
 
     use super::*;
 
-    fn id(packet: u16, epoch: u64) -> PublishId {
+    fn publish_id(packet: u16, epoch: u64) -> PublishId {
         PublishId {
             unreleased: UnreleasedId {
                 session: SessionId::new(1),
-                packet,
+                packet_id: packet,
             },
             epoch: Epoch::new(Revision::new(epoch)),
         }
     }
 
-    fn keep(writer: &LogWriter, id: PublishId) {
+    fn append(writer: &LogWriter, id: PublishId) {
         let message = StoredMessage {
             id: Some(id),
             topic: "t",
-            rest: b"",
+            body: b"",
         };
-        writer.keep(&message, Revision::default(), None);
+        writer.append(&message, Revision::default(), None);
     }
 
     fn waiter() -> Option<(ReactorNumber, LogWaiter)> {
-        let outstanding = PendingAckId {
-            place: 0,
-            tenant: 0,
+        let pending_ack = PendingAckId {
+            index: 0,
+            generation: 0,
         };
-        Some((ReactorNumber::new(0), LogWaiter::Message(outstanding)))
+        Some((ReactorNumber::new(0), LogWaiter::Message(pending_ack)))
     }
 
-    fn batches(writer: &LogWriter) -> usize {
+    fn count_batches(writer: &LogWriter) -> usize {
         std::iter::from_fn(|| {
-            let batch = writer.take()?;
-            writer.end(batch.bytes);
+            let batch = writer.start_write()?;
+            writer.finish_write(batch.bytes);
             Some(batch)
         })
         .count()
     }
 
     #[test]
-    fn messages_and_releases_go_together_where_neither_harms_the_other() {
+    fn appends_and_releases_share_a_batch_unless_they_conflict() {
         let writer = LogWriter::default();
-        keep(&writer, id(2, 5));
-        writer.release(id(1, 5), waiter());
-        keep(&writer, id(3, 5));
-        assert_eq!(batches(&writer), 1);
-        // Nobody waits: the id is used again at once.
-        writer.release(id(1, 5), None);
-        keep(&writer, id(1, 5));
-        assert_eq!(batches(&writer), 2);
-        // The message would make the release void.
-        writer.release(id(1, 5), waiter());
-        keep(&writer, id(2, 6));
-        assert_eq!(batches(&writer), 2);
+        append(&writer, publish_id(2, 5));
+        writer.release(publish_id(1, 5), waiter());
+        append(&writer, publish_id(3, 5));
+        assert_eq!(count_batches(&writer), 1);
+        // Without a waiter the ID can be reused at once, so its next message needs a new batch.
+        writer.release(publish_id(1, 5), None);
+        append(&writer, publish_id(1, 5));
+        assert_eq!(count_batches(&writer), 2);
+        // In the same batch, the message's newer epoch would invalidate the release.
+        writer.release(publish_id(1, 5), waiter());
+        append(&writer, publish_id(2, 6));
+        assert_eq!(count_batches(&writer), 2);
     }
 }

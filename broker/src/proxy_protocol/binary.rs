@@ -1,21 +1,21 @@
-//! Version 2.
+//! Parser for the binary PROXY protocol header (version 2).
 //!
 //! ```text
 //! signature (12) | version(4) command(4) | family(4) transport(4) | length u16 | body
-//! body: source address, destination address, source port, destination port, extra fields
+//! body: source address, destination address, source port, destination port, TLV fields
 //! ```
 //!
-//! Numbers are big-endian.
+//! Integers are big-endian.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use super::{Addresses, ProxyError, ProxyHeader, extra};
+use super::{Addresses, ProxyError, ProxyHeader, tlv};
 
 pub(super) const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// A header as it occurs has some hundred bytes, nearly all of them extra fields.
+/// Real headers are a few hundred bytes long, mostly TLV fields.
 pub(super) const MAX_BODY_BYTES: usize = 4 * 1024;
-const HEAD_BYTES: usize = 16;
-/// Two paths of 108 bytes.
+const FIXED_HEADER_BYTES: usize = 16;
+/// Two Unix socket paths of 108 bytes each.
 const UNIX_ADDRESSES_BYTES: usize = 216;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,30 +33,31 @@ enum Family {
 }
 
 pub(super) fn read(input: &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
-    let Some((head, rest)) = input.split_first_chunk::<HEAD_BYTES>() else {
+    let Some((fixed, rest)) = input.split_first_chunk::<FIXED_HEADER_BYTES>() else {
         return Ok(None);
     };
-    let [.., version_and_command, family_and_transport, high, low] = *head;
-    let command = command(version_and_command)?;
+    let [.., version_and_command, family_and_transport, high, low] = *fixed;
+    let command = parse_command(version_and_command)?;
     let length = usize::from(u16::from_be_bytes([high, low]));
     if length > MAX_BODY_BYTES {
         return Err(ProxyError::TooLong(length));
     }
     let family = match command {
-        Command::Proxy => family(family_and_transport)?,
-        // It says nothing about a client, and what it says must be ignored.
+        Command::Proxy => parse_family(family_and_transport)?,
+        // A LOCAL header describes no client, and the specification requires ignoring its
+        // addresses.
         Command::Local => Family::Unspecified,
     };
     let Some(body) = rest.get(..length) else {
         return Ok(None);
     };
-    let consumed = HEAD_BYTES + length;
-    let (mut header, extra) = split_body(family, body, consumed)?;
-    header.tls = extra::read(&input[..consumed], extra)?;
+    let consumed = FIXED_HEADER_BYTES + length;
+    let (mut header, tlvs) = split_body(family, body, consumed)?;
+    header.tls = tlv::read(&input[..consumed], tlvs)?;
     Ok(Some(header))
 }
 
-fn command(byte: u8) -> Result<Command, ProxyError> {
+fn parse_command(byte: u8) -> Result<Command, ProxyError> {
     match (byte >> 4, byte & 0x0f) {
         (2, 0) => Ok(Command::Local),
         (2, 1) => Ok(Command::Proxy),
@@ -65,8 +66,8 @@ fn command(byte: u8) -> Result<Command, ProxyError> {
     }
 }
 
-/// Stream or datagram makes no difference to the addresses.
-fn family(byte: u8) -> Result<Family, ProxyError> {
+/// Stream and datagram transports use the same address layout.
+fn parse_family(byte: u8) -> Result<Family, ProxyError> {
     let family = match byte >> 4 {
         0 => Family::Unspecified,
         1 => Family::Inet,
@@ -81,38 +82,42 @@ fn family(byte: u8) -> Result<Family, ProxyError> {
     }
 }
 
-/// The header without its extra fields, and those.
+/// Returns the header with its addresses filled in, and the unparsed TLV fields.
 fn split_body(
     family: Family,
     body: &[u8],
     consumed: usize,
 ) -> Result<(ProxyHeader, &[u8]), ProxyError> {
-    let without = ProxyHeader::without_addresses(consumed);
+    let empty_header = ProxyHeader::without_addresses(consumed);
     let split = match family {
-        // Nobody knows how long its addresses are, so nothing behind them is found.
-        Family::Unspecified => Some((without, b"".as_slice())),
+        // The length of the addresses is unknown, so any TLV fields after them cannot be located.
+        Family::Unspecified => Some((empty_header, b"".as_slice())),
         Family::Unix => body
             .split_at_checked(UNIX_ADDRESSES_BYTES)
-            .map(|(_, extra)| (without, extra)),
-        Family::Inet => split_addresses::<4>(body).map(|(addresses, ports, extra)| {
+            .map(|(_, tlvs)| (empty_header, tlvs)),
+        Family::Inet => split_addresses::<4>(body).map(|(addresses, ports, tlvs)| {
             let addresses = Addresses::new(addresses.map(Ipv4Addr::from), ports);
-            (ProxyHeader::between(consumed, addresses), extra)
+            (ProxyHeader::with_addresses(consumed, addresses), tlvs)
         }),
-        Family::Inet6 => split_addresses::<16>(body).map(|(addresses, ports, extra)| {
+        Family::Inet6 => split_addresses::<16>(body).map(|(addresses, ports, tlvs)| {
             let addresses = Addresses::new(addresses.map(Ipv6Addr::from), ports);
-            (ProxyHeader::between(consumed, addresses), extra)
+            (ProxyHeader::with_addresses(consumed, addresses), tlvs)
         }),
     };
-    split.ok_or(ProxyError::AddressesCut)
+    split.ok_or(ProxyError::TruncatedAddresses)
 }
 
-type Split<'a, const N: usize> = ([[u8; N]; 2], [u16; 2], &'a [u8]);
+/// Source and destination addresses of `N` bytes each, their ports, and the remaining bytes.
+type AddressBlock<'a, const N: usize> = ([[u8; N]; 2], [u16; 2], &'a [u8]);
 
-fn split_addresses<const N: usize>(body: &[u8]) -> Option<Split<'_, N>> {
+fn split_addresses<const N: usize>(body: &[u8]) -> Option<AddressBlock<'_, N>> {
     let (source, rest) = body.split_first_chunk::<N>()?;
     let (destination, rest) = rest.split_first_chunk::<N>()?;
-    let (from, rest) = rest.split_first_chunk()?;
-    let (to, extra) = rest.split_first_chunk()?;
-    let ports = [u16::from_be_bytes(*from), u16::from_be_bytes(*to)];
-    Some(([*source, *destination], ports, extra))
+    let (source_port, rest) = rest.split_first_chunk()?;
+    let (destination_port, tlvs) = rest.split_first_chunk()?;
+    let ports = [
+        u16::from_be_bytes(*source_port),
+        u16::from_be_bytes(*destination_port),
+    ];
+    Some(([*source, *destination], ports, tlvs))
 }

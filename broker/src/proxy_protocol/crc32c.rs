@@ -1,8 +1,8 @@
-//! The checksum of version 2 (Castagnoli's polynomial, RFC 4960, appendix B).
+//! CRC-32C (Castagnoli, RFC 4960, appendix B), the checksum of PROXY protocol version 2 headers.
 
-/// The polynomial, lowest bit first.
+/// The Castagnoli polynomial in bit-reversed form.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
-const TABLE: [u32; 256] = table();
+const TABLE: [u32; 256] = build_table();
 
 pub(super) fn crc32c<'a>(bytes: impl IntoIterator<Item = &'a u8>) -> u32 {
     let remainder = bytes.into_iter().fold(u32::MAX, |remainder, byte| {
@@ -12,8 +12,8 @@ pub(super) fn crc32c<'a>(bytes: impl IntoIterator<Item = &'a u8>) -> u32 {
     !remainder
 }
 
-/// What each byte leaves of itself after eight divisions.
-const fn table() -> [u32; 256] {
+/// Computes the CRC remainder of each byte value.
+const fn build_table() -> [u32; 256] {
     let mut table = [0; 256];
     let mut byte = 0;
     while byte < table.len() {
@@ -34,9 +34,9 @@ const fn table() -> [u32; 256] {
 mod tests {
     use super::*;
 
-    /// From RFC 3720, B.4, and the check value that catalogues of CRCs name.
+    /// Vectors from RFC 3720, B.4, and the standard check value for "123456789".
     #[test]
-    fn gives_known_sums() {
+    fn matches_known_vectors() {
         assert_eq!(crc32c(b""), 0);
         assert_eq!(crc32c(b"123456789"), 0xe306_9283);
         assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);

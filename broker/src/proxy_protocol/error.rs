@@ -1,51 +1,50 @@
-//! Why a connection is not from a load balancer, or not from one that is understood.
+//! Errors for a missing or invalid PROXY protocol header.
 
 use thiserror::Error;
 
 use super::binary::MAX_BODY_BYTES;
 use super::text::MAX_LINE_BYTES;
 
+/// Why a header was rejected. The `LineSyntax` variants apply to the text format (version 1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProxyError {
     #[error(
-        "the connection does not begin with a PROXY protocol header, which this listener \
-         requires: a client came around the load balancer, or the balancer sends none"
+        "missing PROXY protocol header, which this listener requires; either a client bypassed \
+         the load balancer or the load balancer is not configured to send one"
     )]
     Missing,
-    #[error("the PROXY line does not end within {MAX_LINE_BYTES} bytes")]
+    #[error("PROXY line exceeds {MAX_LINE_BYTES} bytes")]
     LineTooLong,
-    #[error("the PROXY line is not `PROXY protocol source destination port port`")]
-    Line,
-    #[error("the PROXY line has a protocol other than TCP4, TCP6 and UNKNOWN")]
+    #[error("malformed PROXY line; expected `PROXY protocol source destination port port`")]
+    LineSyntax,
+    #[error("unsupported protocol in PROXY line; expected TCP4, TCP6 or UNKNOWN")]
     LineProtocol,
-    #[error("the PROXY line has an address that is none of its protocol")]
+    #[error("address in PROXY line is not valid for its protocol")]
     LineAddress,
-    #[error("the PROXY line has a port that is no number up to 65535")]
+    #[error("invalid port in PROXY line; expected a number up to 65535")]
     LinePort,
-    #[error("the PROXY header has version {0}, and only 1 and 2 are known")]
+    #[error("unsupported PROXY header version {0}; only 1 and 2 are supported")]
     Version(u8),
-    #[error("the PROXY header has the command {0}, and only LOCAL (0) and PROXY (1) are known")]
+    #[error("unknown PROXY header command {0}; expected LOCAL (0) or PROXY (1)")]
     Command(u8),
-    #[error("the PROXY header has the unknown address family {0}")]
+    #[error("unknown address family {0} in PROXY header")]
     Family(u8),
-    #[error("the PROXY header has the unknown transport {0}")]
+    #[error("unknown transport {0} in PROXY header")]
     Transport(u8),
-    #[error("the PROXY header announces {0} bytes, and the limit is {MAX_BODY_BYTES}")]
+    #[error("PROXY header length of {0} bytes exceeds the limit of {MAX_BODY_BYTES}")]
     TooLong(usize),
-    #[error("the addresses in the PROXY header are cut off")]
-    AddressesCut,
-    #[error("an extra field of the PROXY header goes past its end")]
-    ExtraCut,
-    #[error("the extra field {0:#04x} comes twice in the PROXY header")]
-    ExtraTwice(u8),
-    #[error("the checksum field of the PROXY header does not have four bytes")]
+    #[error("truncated addresses in PROXY header")]
+    TruncatedAddresses,
+    #[error("truncated TLV field in PROXY header")]
+    TruncatedTlv,
+    #[error("duplicate TLV field {0:#04x} in PROXY header")]
+    DuplicateTlv(u8),
+    #[error("checksum field in PROXY header is not four bytes long")]
     ChecksumLength,
-    #[error(
-        "the checksum of the PROXY header is {found:#010x}, but its bytes give {computed:#010x}"
-    )]
+    #[error("PROXY header checksum mismatch: found {found:#010x}, computed {computed:#010x}")]
     Checksum { found: u32, computed: u32 },
-    #[error("the TLS field of the PROXY header is too short")]
-    TlsCut,
-    #[error("the common name in the PROXY header is not UTF-8, or has control characters")]
+    #[error("truncated TLS field in PROXY header")]
+    TruncatedTls,
+    #[error("common name in PROXY header is not UTF-8 or contains control characters")]
     CommonName,
 }

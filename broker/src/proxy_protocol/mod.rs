@@ -1,50 +1,53 @@
-//! What a load balancer says about the client behind it: the PROXY protocol, version 1
-//! (a line of text) and 2 (binary), before everything else on a connection.
+//! Parser for the PROXY protocol header, with which a load balancer passes on the client's address
+//! before any other data.
 //!
-//! A header is believed. So it is read only where a listener is configured for it, and
-//! required there: whoever could choose would choose an address too.
+//! The header is trusted. It is therefore parsed only on listeners configured for it, and is
+//! mandatory there: a client that could choose to send one could spoof its address.
+//!
+//! `text` parses version 1. `binary` parses version 2, with `tlv` for its optional fields and
+//! `crc32c` for its checksum.
 
 mod binary;
 mod crc32c;
 mod error;
-mod extra;
 mod text;
+mod tlv;
 
 use std::net::{IpAddr, SocketAddr};
 
 pub use error::ProxyError;
 
-/// What stands before the bytes of the client.
+/// A parsed PROXY protocol header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyHeader {
-    /// Its length; what follows is the client's.
+    /// Length of the header in bytes. The client's data follows it.
     pub consumed: usize,
-    /// The client's address. `None` when the balancer speaks for itself, as in a health
-    /// check, or doesn't say: then the connection's own addresses hold.
+    /// The client's address. `None` if the load balancer made the connection itself, as in a health
+    /// check, or gave no address; the socket's own addresses then apply.
     pub source: Option<SocketAddr>,
-    /// Where the client connected to.
+    /// The address that the client connected to.
     pub destination: Option<SocketAddr>,
-    /// `None` when nothing is said about it, which does not mean that there was none.
+    /// `None` if the header has no TLS information, which does not mean that TLS was not used.
     pub tls: Option<ProxyTls>,
 }
 
-/// What the balancer saw of the client's TLS.
+/// What the load balancer reports about the client's TLS session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyTls {
-    /// Whether the client used it at all.
+    /// Whether the client used TLS.
     pub ssl: bool,
     pub verified_client_certificate: bool,
-    /// The name in the client's certificate, and only in one that was verified: of any
-    /// other it is what the client likes to be called. Without control characters.
+    /// The common name in the client's certificate, without control characters. Set only if the
+    /// certificate was verified, since a client can put any name in an unverified one.
     pub common_name: Option<String>,
 }
 
-/// Reads a header from all bytes received so far, `None` until all of it is there.
-/// The caller bounds the time, this module the size.
+/// Parses a header from all bytes received so far. Returns `None` until it is complete. The
+/// header's size is limited here; the caller must apply a timeout.
 pub fn read(input: &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
-    if may_begin_with(input, binary::SIGNATURE) {
+    if matches_signature_prefix(input, binary::SIGNATURE) {
         binary::read(input)
-    } else if may_begin_with(input, text::SIGNATURE) {
+    } else if matches_signature_prefix(input, text::SIGNATURE) {
         text::read(input)
     } else {
         Err(ProxyError::Missing)
@@ -61,7 +64,7 @@ impl ProxyHeader {
         }
     }
 
-    fn between(consumed: usize, addresses: Addresses) -> Self {
+    fn with_addresses(consumed: usize, addresses: Addresses) -> Self {
         Self {
             source: Some(addresses.source),
             destination: Some(addresses.destination),
@@ -86,8 +89,8 @@ impl Addresses {
     }
 }
 
-/// Compares as far as the input goes.
-fn may_begin_with(input: &[u8], signature: &[u8]) -> bool {
+/// Whether `input` starts with `signature` or is a prefix of it.
+fn matches_signature_prefix(input: &[u8], signature: &[u8]) -> bool {
     let length = input.len().min(signature.len());
     input[..length] == signature[..length]
 }

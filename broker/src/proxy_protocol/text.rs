@@ -1,4 +1,5 @@
-//! Version 1: `PROXY TCP4 192.0.2.1 198.51.100.2 50123 1883`, and a line end.
+//! Parser for the text PROXY protocol header (version 1): a line such as `PROXY TCP4 192.0.2.1
+//! 198.51.100.2 50123 1883`, ending in CRLF.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -6,7 +7,7 @@ use std::str::FromStr;
 use super::{Addresses, ProxyError, ProxyHeader};
 
 pub(super) const SIGNATURE: &[u8] = b"PROXY ";
-/// With its end; the longest line that the protocol allows.
+/// The longest line that the protocol allows, including CRLF.
 pub(super) const MAX_LINE_BYTES: usize = 107;
 const LINE_END: &[u8] = b"\r\n";
 
@@ -20,47 +21,50 @@ pub(super) fn read(input: &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
     };
     let consumed = end + LINE_END.len();
     let line = window[..end].strip_prefix(SIGNATURE);
-    let header = match addresses(line.ok_or(ProxyError::Missing)?)? {
-        Some(addresses) => ProxyHeader::between(consumed, addresses),
+    let header = match parse_line(line.ok_or(ProxyError::Missing)?)? {
+        Some(addresses) => ProxyHeader::with_addresses(consumed, addresses),
         None => ProxyHeader::without_addresses(consumed),
     };
     Ok(Some(header))
 }
 
-fn addresses(line: &[u8]) -> Result<Option<Addresses>, ProxyError> {
-    // Whatever follows that word must be ignored.
+fn parse_line(line: &[u8]) -> Result<Option<Addresses>, ProxyError> {
+    // The specification requires ignoring everything after `UNKNOWN`.
     if line == b"UNKNOWN" || line.starts_with(b"UNKNOWN ") {
         return Ok(None);
     }
-    let line = std::str::from_utf8(line).map_err(|_| ProxyError::Line)?;
+    let line = std::str::from_utf8(line).map_err(|_| ProxyError::LineSyntax)?;
     let (protocol, rest) = line.split_once(' ').unwrap_or((line, ""));
     match protocol {
-        "TCP4" => parse::<Ipv4Addr>(rest).map(Some),
-        "TCP6" => parse::<Ipv6Addr>(rest).map(Some),
+        "TCP4" => parse_addresses::<Ipv4Addr>(rest).map(Some),
+        "TCP6" => parse_addresses::<Ipv6Addr>(rest).map(Some),
         _ => Err(ProxyError::LineProtocol),
     }
 }
 
-fn parse<A: FromStr + Into<IpAddr>>(rest: &str) -> Result<Addresses, ProxyError> {
+fn parse_addresses<A: FromStr + Into<IpAddr>>(rest: &str) -> Result<Addresses, ProxyError> {
     let mut words = rest.split(' ');
-    let mut word = || words.next().ok_or(ProxyError::Line);
-    let addresses = [word()?, word()?];
-    let ports = [word()?, word()?];
+    let mut next_word = || words.next().ok_or(ProxyError::LineSyntax);
+    let addresses = [next_word()?, next_word()?];
+    let ports = [next_word()?, next_word()?];
     if words.next().is_some() {
-        return Err(ProxyError::Line);
+        return Err(ProxyError::LineSyntax);
     }
     let [source, destination] = addresses.map(|text| text.parse::<A>());
-    let [from, to] = ports.map(port);
+    let [source_port, destination_port] = ports.map(parse_port);
     match (source, destination) {
-        (Ok(source), Ok(destination)) => Ok(Addresses::new([source, destination], [from?, to?])),
+        (Ok(source), Ok(destination)) => Ok(Addresses::new(
+            [source, destination],
+            [source_port?, destination_port?],
+        )),
         _ => Err(ProxyError::LineAddress),
     }
 }
 
-/// Without a sign, and without zeros in front: some readers take those for octal.
-fn port(text: &str) -> Result<u16, ProxyError> {
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    if !digits || (text.len() > 1 && text.starts_with('0')) {
+/// Rejects signs, and leading zeros, which some parsers treat as octal.
+fn parse_port(text: &str) -> Result<u16, ProxyError> {
+    let is_all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_all_digits || (text.len() > 1 && text.starts_with('0')) {
         return Err(ProxyError::LinePort);
     }
     text.parse().map_err(|_| ProxyError::LinePort)

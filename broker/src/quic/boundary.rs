@@ -1,63 +1,64 @@
-//! Where the packets of a stream end that is passed on as it comes.
+//! Tracks MQTT packet boundaries in a byte stream that is relayed unchanged, so that the QUIC
+//! bridge can switch to per-packet routing between two packets.
 
 use quorate_mqtt::codec::frame::{MAX_FIXED_HEADER_BYTES, Split, split};
 
-/// Follows a stream without keeping it.
+/// The position within the current packet. Buffers only the fixed header.
 #[derive(Debug, Default)]
-pub(super) struct Boundary {
-    /// What has come of a header that is not complete.
+pub(super) struct BoundaryTracker {
+    /// The bytes received so far of an incomplete fixed header.
     header: Vec<u8>,
-    /// How much of the current packet is still to come.
-    left: usize,
-    /// The stream is no MQTT any more; nobody will find an end in it.
-    is_lost: bool,
+    /// Bytes of the current packet that are still to come.
+    remaining: usize,
+    /// A malformed header was seen, so no further boundary can be found.
+    is_malformed: bool,
 }
 
-impl Boundary {
+impl BoundaryTracker {
     pub(super) fn is_between_packets(&self) -> bool {
-        !self.is_lost && self.left == 0 && self.header.is_empty()
+        !self.is_malformed && self.remaining == 0 && self.header.is_empty()
     }
 
-    /// Takes bytes up to the first end of a packet among them, and says how many they
-    /// were; all of them if there is none.
-    pub(super) fn take_one(&mut self, bytes: &[u8]) -> usize {
-        if self.is_lost {
+    /// Consumes bytes up to the first packet end, or all of them if there is none. Returns how many
+    /// were consumed.
+    pub(super) fn advance_to_boundary(&mut self, bytes: &[u8]) -> usize {
+        if self.is_malformed {
             return bytes.len();
         }
-        let mut at = 0;
-        while self.left == 0 {
-            let Some(byte) = bytes.get(at) else {
-                return at;
+        let mut offset = 0;
+        while self.remaining == 0 {
+            let Some(byte) = bytes.get(offset) else {
+                return offset;
             };
             self.header.push(*byte);
-            at += 1;
+            offset += 1;
             match split(&self.header, usize::MAX) {
-                Ok(Split::Whole { .. }) => {
+                Ok(Split::Complete { .. }) => {
                     self.header.clear();
-                    return at;
+                    return offset;
                 }
                 Ok(Split::Partial { total: Some(total) }) => {
-                    self.left = total - self.header.len();
+                    self.remaining = total - self.header.len();
                     self.header.clear();
                 }
                 Ok(Split::Partial { total: None }) => {
                     assert!(self.header.len() < MAX_FIXED_HEADER_BYTES);
                 }
                 Err(_) => {
-                    self.is_lost = true;
+                    self.is_malformed = true;
                     return bytes.len();
                 }
             }
         }
-        let taken = self.left.min(bytes.len() - at);
-        self.left -= taken;
-        at + taken
+        let consumed = self.remaining.min(bytes.len() - offset);
+        self.remaining -= consumed;
+        offset + consumed
     }
 
-    pub(super) fn take_all(&mut self, bytes: &[u8]) {
-        let mut at = 0;
-        while at < bytes.len() {
-            at += self.take_one(&bytes[at..]);
+    pub(super) fn advance(&mut self, bytes: &[u8]) {
+        let mut offset = 0;
+        while offset < bytes.len() {
+            offset += self.advance_to_boundary(&bytes[offset..]);
         }
     }
 }
@@ -68,58 +69,58 @@ mod tests {
 
     use super::*;
 
-    fn packet(body: usize) -> Vec<u8> {
+    fn packet(body_len: usize) -> Vec<u8> {
         let mut packet = vec![0x30];
-        let mut left = body;
+        let mut remaining = body_len;
         loop {
-            let more = u8::from(left > 0x7f) << 7;
-            packet.push((left & 0x7f) as u8 | more);
-            left >>= 7;
-            if more == 0 {
+            let continuation_bit = u8::from(remaining > 0x7f) << 7;
+            packet.push((remaining & 0x7f) as u8 | continuation_bit);
+            remaining >>= 7;
+            if continuation_bit == 0 {
                 break;
             }
         }
-        packet.resize(packet.len() + body, 0xff);
+        packet.resize(packet.len() + body_len, 0xff);
         packet
     }
 
     proptest! {
         #[test]
-        fn ends_are_found_however_the_stream_is_cut(
-            bodies in proptest::collection::vec(prop_oneof![0_usize..5, 100_usize..300], 1..8),
-            cuts in proptest::collection::vec(1_usize..150, 1..40),
+        fn boundaries_are_found_at_any_chunk_size(
+            body_lens in proptest::collection::vec(prop_oneof![0_usize..5, 100_usize..300], 1..8),
+            chunk_sizes in proptest::collection::vec(1_usize..150, 1..40),
         ) {
-            let packets: Vec<_> = bodies.into_iter().map(packet).collect();
+            let packets: Vec<_> = body_lens.into_iter().map(packet).collect();
             let stream = packets.concat();
-            let mut ends = Vec::new();
+            let mut expected_ends = Vec::new();
             for packet in &packets {
-                ends.push(ends.last().copied().unwrap_or(0) + packet.len());
+                expected_ends.push(expected_ends.last().copied().unwrap_or(0) + packet.len());
             }
-            let mut boundary = Boundary::default();
-            let mut cuts = cuts.into_iter().cycle();
-            let mut found = Vec::new();
-            let mut at = 0;
-            while at < stream.len() {
-                let chunk = &stream[at..stream.len().min(at + cuts.next().unwrap())];
-                let taken = boundary.take_one(chunk);
-                prop_assert!(taken > 0 && taken <= chunk.len());
-                at += taken;
-                if boundary.is_between_packets() {
-                    found.push(at);
+            let mut tracker = BoundaryTracker::default();
+            let mut chunk_sizes = chunk_sizes.into_iter().cycle();
+            let mut found_ends = Vec::new();
+            let mut offset = 0;
+            while offset < stream.len() {
+                let chunk = &stream[offset..stream.len().min(offset + chunk_sizes.next().unwrap())];
+                let consumed = tracker.advance_to_boundary(chunk);
+                prop_assert!(consumed > 0 && consumed <= chunk.len());
+                offset += consumed;
+                if tracker.is_between_packets() {
+                    found_ends.push(offset);
                 } else {
-                    prop_assert_eq!(taken, chunk.len());
+                    prop_assert_eq!(consumed, chunk.len());
                 }
             }
-            prop_assert_eq!(found, ends);
+            prop_assert_eq!(found_ends, expected_ends);
         }
     }
 
     #[test]
-    fn what_is_no_packet_has_no_end() {
-        let mut boundary = Boundary::default();
-        boundary.take_all(&[0x30, 0xff, 0xff, 0xff, 0xff, 1]);
-        assert!(!boundary.is_between_packets());
-        assert_eq!(boundary.take_one(&[0xc0, 0]), 2);
-        assert!(!boundary.is_between_packets());
+    fn no_boundary_follows_a_malformed_header() {
+        let mut tracker = BoundaryTracker::default();
+        tracker.advance(&[0x30, 0xff, 0xff, 0xff, 0xff, 1]);
+        assert!(!tracker.is_between_packets());
+        assert_eq!(tracker.advance_to_boundary(&[0xc0, 0]), 2);
+        assert!(!tracker.is_between_packets());
     }
 }

@@ -1,4 +1,7 @@
-//! One client's connection, between its streams and its reactor.
+//! Bridges one client's QUIC streams to the Unix socket through which a reactor serves it. Holds
+//! the state shared by the uplink (client to reactor), downlink and data stream tasks.
+//!
+//! The client's first stream is the control stream; any further streams are data streams.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -12,25 +15,27 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::cut::{Stop, cut};
-use super::demux::{Demux, Lane, StreamKey};
-use super::lanes::{LaneReceiver, Slot};
-use super::uplink::{Over, Uplink};
+use super::demux::{Demux, StreamKey, StreamRef};
+use super::split::{SplitError, split_packets};
+use super::stream_queues::{LazyStreamQueues, StreamReceiver};
+use super::uplink::{Uplink, UplinkClosed};
 use super::{data_stream, downlink, uplink};
 
-/// How long what a reactor has said last may be on its way to the client.
-const LAST_WORDS: Duration = Duration::from_secs(2);
-/// How long a client that has got its last words may take to close the connection.
-const PARTING: Duration = Duration::from_millis(500);
+/// Time allowed for delivering the remaining output after the reactor releases the connection.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time allowed after that for the client to close the connection itself.
+const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Bridge {
     pub(super) limits: BridgeLimits,
     pub(super) uplink: tokio::sync::Mutex<Uplink>,
-    slot: Mutex<Slot>,
+    streams: Mutex<LazyStreamQueues>,
+    /// The MQTT version, once it has been read from the CONNECT.
     pub(super) version: OnceLock<Version>,
     pub(super) stage: watch::Sender<Stage>,
-    /// Who may gather a large packet: one stream at a time.
-    pub(super) large: Semaphore,
+    /// A single permit for buffering a large partial packet, so that only one stream does so at a
+    /// time.
+    pub(super) large_packet_permit: Semaphore,
 }
 
 #[derive(Clone, Copy)]
@@ -39,82 +44,95 @@ pub(super) struct BridgeLimits {
     pub(super) hash_seed: u64,
 }
 
-/// How far the connection has come.
+/// The lifecycle stage of a bridge. It only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
-    /// Nobody knows whether the client is let in.
-    Opening,
-    /// It is, and has one stream.
-    Single,
-    /// A data stream has come: either way goes on packet by packet after the current one.
+    /// No successful CONNACK has been sent yet.
+    Connecting,
+    /// The client is connected and has only the control stream.
+    SingleStream,
+    /// A data stream was opened. Each direction switches to per-packet relaying after its current
+    /// packet.
     Switching,
-    /// The packets of the control stream are cut, so others may come between them.
-    Many,
-    /// The reactor has said its last words.
-    Over,
+    /// The control stream is relayed packet by packet, so packets from data streams can be
+    /// interleaved.
+    MultiStream,
+    /// The reactor has sent its last bytes.
+    Closed,
 }
 
-/// Passes on until the reactor has let go of the connection.
+/// Relays in both directions until the reactor releases the connection, then closes it.
 pub(super) async fn run(
     connection: Connection,
     (to_client, from_client): (SendStream, RecvStream),
-    near: UnixStream,
-    reactor: oneshot::Receiver<()>,
+    socket: UnixStream,
+    reactor_released: oneshot::Receiver<()>,
     limits: BridgeLimits,
 ) {
-    let (from_reactor, to_reactor) = near.into_split();
-    let (stage, _) = watch::channel(Stage::Opening);
-    let (presence, absence) = mpsc::channel(1);
+    let (from_reactor, to_reactor) = socket.into_split();
+    let (stage, _) = watch::channel(Stage::Connecting);
+    let (stream_guard, streams_done) = mpsc::channel(1);
     let bridge = Arc::new(Bridge {
         limits,
         uplink: tokio::sync::Mutex::new(Uplink::new(to_reactor)),
-        slot: Mutex::new(Slot::Unused(presence)),
+        streams: Mutex::new(LazyStreamQueues::Unused(stream_guard)),
         version: OnceLock::new(),
         stage,
-        large: Semaphore::new(1),
+        large_packet_permit: Semaphore::new(1),
     });
     let mut tasks = JoinSet::new();
     tasks.spawn(uplink::run_control(Arc::clone(&bridge), from_client));
     tasks.spawn(accept_streams(Arc::clone(&bridge), connection.clone()));
-    let mut downlink = pin!(downlink::run(&bridge, from_reactor, to_client, absence));
-    let mut too_late = pin!(async {
-        // It never says anything: it goes when the reactor does.
-        let _ = reactor.await;
-        sleep(LAST_WORDS).await;
+    let mut downlink = pin!(downlink::run(
+        &bridge,
+        from_reactor,
+        to_client,
+        streams_done
+    ));
+    let mut flush_deadline = pin!(async {
+        // Nothing is ever sent: this resolves when the reactor drops the sender.
+        let _ = reactor_released.await;
+        sleep(FLUSH_TIMEOUT).await;
     });
     loop {
         tokio::select! {
             () = &mut downlink => break,
-            () = &mut too_late => break,
-            Some(ended) = tasks.join_next() => expect_no_panic(ended),
+            () = &mut flush_deadline => break,
+            Some(result) = tasks.join_next() => propagate_panic(result),
         }
     }
-    let _ = timeout(PARTING, connection.closed()).await;
+    let _ = timeout(CLIENT_CLOSE_TIMEOUT, connection.closed()).await;
     connection.close(VarInt::from_u32(0), b"");
     tasks.shutdown().await;
 }
 
 async fn accept_streams(bridge: Arc<Bridge>, connection: Connection) {
-    bridge.reach(Stage::Single).await;
-    let mut streams = JoinSet::new();
+    bridge.wait_for_stage(Stage::SingleStream).await;
+    let mut tasks = JoinSet::new();
     while let Ok((send, recv)) = connection.accept_bi().await {
         let key = StreamKey(recv.id().index());
-        let Some(lane) = bridge.open(key) else {
+        let Some(receiver) = bridge.open_stream(key) else {
             break;
         };
-        streams.spawn(data_stream::run(Arc::clone(&bridge), key, send, recv, lane));
-        while let Some(ended) = streams.try_join_next() {
-            expect_no_panic(ended);
+        tasks.spawn(data_stream::run(
+            Arc::clone(&bridge),
+            key,
+            send,
+            recv,
+            receiver,
+        ));
+        while let Some(result) = tasks.try_join_next() {
+            propagate_panic(result);
         }
     }
-    while let Some(ended) = streams.join_next().await {
-        expect_no_panic(ended);
+    while let Some(result) = tasks.join_next().await {
+        propagate_panic(result);
     }
 }
 
-/// Tasks end by themselves or with their connection.
-pub(super) fn expect_no_panic<T>(ended: Result<T, tokio::task::JoinError>) {
-    if let Err(error) = ended
+/// Resumes a task's panic in the caller. Cancellation is not an error.
+pub(super) fn propagate_panic<T>(result: Result<T, tokio::task::JoinError>) {
+    if let Err(error) = result
         && let Ok(panic) = error.try_into_panic()
     {
         std::panic::resume_unwind(panic);
@@ -122,88 +140,102 @@ pub(super) fn expect_no_panic<T>(ended: Result<T, tokio::task::JoinError>) {
 }
 
 impl Bridge {
-    pub(super) async fn reach(&self, stage: Stage) {
+    pub(super) async fn wait_for_stage(&self, stage: Stage) {
         let mut current = self.stage.subscribe();
-        // The sender is there for as long as the bridge.
+        // Cannot fail, because `self` owns the sender.
         let _ = current.wait_for(|current| *current >= stage).await;
     }
 
-    pub(super) fn advance(&self, to: Stage) {
+    pub(super) fn advance_to(&self, target: Stage) {
         self.stage.send_if_modified(|stage| {
-            let is_ahead = *stage < to;
+            let is_ahead = *stage < target;
             if is_ahead {
-                *stage = to;
+                *stage = target;
             }
             is_ahead
         });
     }
 
-    pub(super) fn is_at(&self, stage: Stage) -> bool {
+    pub(super) fn has_reached(&self, stage: Stage) -> bool {
         *self.stage.borrow() >= stage
     }
 
-    /// None when all is over.
-    fn open(&self, key: StreamKey) -> Option<LaneReceiver> {
-        let receiver = self.slot().open(|| self.demux())?.open(key);
-        self.advance(Stage::Switching);
+    /// Registers a data stream and returns its outgoing queue, or `None` if the bridge has closed.
+    fn open_stream(&self, key: StreamKey) -> Option<StreamReceiver> {
+        let receiver = self
+            .lock_streams()
+            .get_or_init(|| self.new_demux())?
+            .open(key);
+        self.advance_to(Stage::Switching);
         Some(receiver)
     }
 
-    fn demux(&self) -> Demux {
-        // Whoever has been let in has said it.
+    fn new_demux(&self) -> Demux {
+        // Data streams are accepted only after a successful CONNECT, so the version is known.
         let version = self.version.get().copied().unwrap_or(Version::V5);
         Demux::new(version, self.limits.hash_seed)
     }
 
-    pub(super) fn slot(&self) -> MutexGuard<'_, Slot> {
-        // Whoever panics while it is held ends the thread.
-        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock_streams(&self) -> MutexGuard<'_, LazyStreamQueues> {
+        // Poisoning can be ignored: a panic while holding the lock ends the listener thread.
+        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Passes the whole packets at the beginning on to the reactor; returns how many
-    /// bytes they took.
-    pub(super) async fn pass_packets(&self, from: Lane, bytes: &[u8]) -> Result<usize, Over> {
-        // First come, first served: between two packets another stream may have its turn.
+    /// Forwards the complete packets at the start of `bytes` to the reactor, and returns their
+    /// total length.
+    pub(super) async fn forward_packets(
+        &self,
+        source: StreamRef,
+        bytes: &[u8],
+    ) -> Result<usize, UplinkClosed> {
+        // The lock is fair, so streams take turns at packet boundaries.
         let mut uplink = self.uplink.lock().await;
-        let (whole, stop) = {
-            let mut slot = self.slot();
-            let lanes = slot.get().ok_or(Over)?;
-            let found = cut(bytes, self.limits.max_packet_bytes, |frame, _| {
-                lanes.demux.on_client_packet(from, frame)
+        let (consumed, stop) = {
+            let mut guard = self.lock_streams();
+            let queues = guard.get().ok_or(UplinkClosed)?;
+            let result = split_packets(bytes, self.limits.max_packet_bytes, |frame, _| {
+                queues.demux.on_client_packet(source, frame)
             });
-            lanes.close_done();
-            found
+            queues.close_finished();
+            result
         };
-        uplink.pass(&bytes[..whole]).await?;
+        uplink.write(&bytes[..consumed]).await?;
         match stop {
-            None => Ok(whole),
-            Some(Stop::Refused(misuse)) => Err(uplink.complain(&misuse).await),
-            Some(Stop::Malformed(error)) => {
-                tracing::debug!(%error, "a stream of a client ends");
-                let header = &bytes[whole..];
+            None => Ok(consumed),
+            Some(SplitError::Refused(violation)) => {
+                Err(uplink.inject_protocol_error(&violation).await)
+            }
+            Some(SplitError::Malformed(error)) => {
+                tracing::debug!(%error, "malformed packet on QUIC stream; closing connection");
+                let header = &bytes[consumed..];
                 let header = &header[..header.len().min(MAX_FIXED_HEADER_BYTES)];
-                Err(uplink.pass_malformed(header).await)
+                Err(uplink.write_malformed(header).await)
             }
         }
     }
 
-    /// The client sends nothing more on a data stream.
+    /// Handles the client finishing its sending side of a data stream.
     pub(super) fn end_stream(&self, key: StreamKey) {
-        if let Some(lanes) = self.slot().get() {
-            lanes.end(key);
+        if let Some(queues) = self.lock_streams().get() {
+            queues.half_close(key);
         }
     }
 
-    /// The client takes nothing more from a data stream. If it has missed answers or
-    /// messages, it has to come back for them.
-    pub(super) async fn close_stream(&self, key: StreamKey, has_missed_answers: bool) {
-        let is_missed = match self.slot().get() {
-            Some(lanes) => lanes.close(key) || has_missed_answers,
+    /// Handles the client no longer reading a data stream. If that loses responses or
+    /// unacknowledged messages, the connection is closed so that the client reconnects and recovers
+    /// them.
+    pub(super) async fn close_stream(&self, key: StreamKey, has_lost_responses: bool) {
+        let has_lost_packets = match self.lock_streams().get() {
+            Some(queues) => queues.close(key) || has_lost_responses,
             None => false,
         };
-        if is_missed {
-            let why = "a data stream was stopped with something on it";
-            self.uplink.lock().await.complain(&why).await;
+        if has_lost_packets {
+            let reason = "client stopped a data stream with packets outstanding";
+            self.uplink
+                .lock()
+                .await
+                .inject_protocol_error(&reason)
+                .await;
         }
     }
 }

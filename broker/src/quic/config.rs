@@ -1,4 +1,4 @@
-//! What QUIC may do on a listener.
+//! QUIC transport parameters and resource limits of an MQTT listener.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,43 +6,44 @@ use std::time::Duration;
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{IdleTimeout, ServerConfig, TransportConfig, VarInt};
 
-/// Streams that a client may have open: one for control, the others for data.
-const STREAMS: u32 = 64;
-/// What a client may have sent on one stream and on all of them before it is read.
+/// Concurrent streams per client: one control stream, and the rest data streams.
+const MAX_STREAMS: u32 = 64;
+/// Receive windows: how many unread bytes a client may send per stream, and per connection.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-const WINDOW_BYTES: u32 = 512 * 1024;
-/// What may be on its way to a client that has not acknowledged it.
+const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
+/// Limit on bytes sent to a client and not yet acknowledged.
 const SEND_WINDOW_BYTES: u64 = 512 * 1024;
-/// A peer that is never heard is gone after this, whatever its keep alive; one that has
-/// nothing to say is asked four times as often.
+/// An unresponsive client is dropped after this time, whatever its MQTT keep-alive. Idle clients
+/// are pinged four times per timeout.
 const IDLE_TIMEOUT_MS: u32 = 3_600_000;
-const ASK_EVERY: Duration = Duration::from_millis(IDLE_TIMEOUT_MS as u64 / 4);
-/// Connections that wait to be accepted, and what is held for them.
-const WAITING: usize = 1024;
-const WAITING_BYTES: u64 = 16 * 1024;
-const ALL_WAITING_BYTES: u64 = 4 * 1024 * 1024;
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(IDLE_TIMEOUT_MS as u64 / 4);
+/// Limits on connections waiting to be accepted: their number, and the bytes buffered for each and
+/// in total.
+const MAX_INCOMING: usize = 1024;
+const INCOMING_BUFFER_BYTES: u64 = 16 * 1024;
+const TOTAL_INCOMING_BUFFER_BYTES: u64 = 4 * 1024 * 1024;
 
 pub(super) fn server_config(
     tls: &Arc<rustls::ServerConfig>,
 ) -> Result<ServerConfig, rustls::Error> {
     let crypto = QuicServerConfig::try_from(Arc::clone(tls));
-    // Not without the cipher suite that QUIC begins with, which every provider has.
+    // Fails only without the cipher suite for QUIC Initial packets, which every provider has.
     let crypto = crypto.map_err(|error| rustls::Error::General(error.to_string()))?;
     let mut transport = TransportConfig::default();
     transport
-        .max_concurrent_bidi_streams(STREAMS.into())
+        .max_concurrent_bidi_streams(MAX_STREAMS.into())
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(STREAM_WINDOW_BYTES.into())
-        .receive_window(WINDOW_BYTES.into())
+        .receive_window(CONNECTION_WINDOW_BYTES.into())
         .send_window(SEND_WINDOW_BYTES)
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_TIMEOUT_MS))))
-        .keep_alive_interval(Some(ASK_EVERY));
+        .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL));
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config
         .transport_config(Arc::new(transport))
-        .max_incoming(WAITING)
-        .incoming_buffer_size(WAITING_BYTES)
-        .incoming_buffer_size_total(ALL_WAITING_BYTES);
+        .max_incoming(MAX_INCOMING)
+        .incoming_buffer_size(INCOMING_BUFFER_BYTES)
+        .incoming_buffer_size_total(TOTAL_INCOMING_BUFFER_BYTES);
     Ok(config)
 }

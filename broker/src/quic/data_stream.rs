@@ -1,4 +1,5 @@
-//! A data stream, both ways.
+//! The task that serves one QUIC data stream: it forwards the client's packets to the reactor and
+//! writes the packets queued for the stream.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,73 +9,84 @@ use quinn::{RecvStream, SendStream, WriteError};
 use tokio::sync::oneshot;
 
 use super::bridge::{Bridge, Stage};
-use super::demux::{Lane, StreamKey};
-use super::lanes::LaneReceiver;
-use super::uplink::pass_packets;
+use super::demux::{StreamKey, StreamRef};
+use super::stream_queues::StreamReceiver;
+use super::uplink::relay_packets;
 
-/// Ends when both ways have.
+/// Returns when both directions have finished.
 pub(super) async fn run(
     bridge: Arc<Bridge>,
     key: StreamKey,
     to_client: SendStream,
     mut from_client: RecvStream,
-    lane: LaneReceiver,
+    receiver: StreamReceiver,
 ) {
-    let (is_written, stop) = oneshot::channel();
+    let (writer_guard, stop) = oneshot::channel();
     let writing = async {
-        write(&bridge, key, to_client, lane).await;
-        // Who has nothing to hear on it has nothing to say either.
-        drop(is_written);
+        write_queued(&bridge, key, to_client, receiver).await;
+        // Stop reading too: a stream that cannot carry responses must not accept requests.
+        drop(writer_guard);
     };
     let reading = async {
-        // Not before the packets of the control stream are cut.
-        bridge.reach(Stage::Many).await;
-        let lane = Lane::Data(key);
-        let _ = pass_packets(&bridge, lane, &mut from_client, Bytes::new(), stop).await;
+        // Wait until the control stream is relayed packet by packet, so that packets can be
+        // interleaved.
+        bridge.wait_for_stage(Stage::MultiStream).await;
+        let source = StreamRef::Data(key);
+        let _ = relay_packets(&bridge, source, &mut from_client, Bytes::new(), stop).await;
         bridge.end_stream(key);
     };
     tokio::join!(writing, reading);
 }
 
-/// Writes what there is for the stream until nothing more comes, and waits until the
-/// client has it.
-async fn write(bridge: &Bridge, key: StreamKey, mut to: SendStream, mut lane: LaneReceiver) {
-    let mut stopped = pin!(to.stopped());
+/// Writes queued packets until the queue closes, then waits for the client to acknowledge them.
+async fn write_queued(
+    bridge: &Bridge,
+    key: StreamKey,
+    mut to_client: SendStream,
+    mut receiver: StreamReceiver,
+) {
+    let mut stopped = pin!(to_client.stopped());
     loop {
-        let parcel = tokio::select! {
+        let chunk = tokio::select! {
             biased;
-            parcel = lane.queue.recv() => parcel,
-            is_stopped = &mut stopped => {
-                if let Ok(Some(_)) = is_stopped {
-                    give_up(bridge, key, lane, false).await;
+            chunk = receiver.queue.recv() => chunk,
+            result = &mut stopped => {
+                if let Ok(Some(_)) = result {
+                    on_stopped(bridge, key, receiver, false).await;
                 }
                 return;
             }
         };
-        // It takes its room until it is written.
-        let Some(parcel) = &parcel else {
+        // Borrow the chunk, so that it holds its queue capacity until it has been written.
+        let Some(chunk) = &chunk else {
             break;
         };
-        match to.write_chunk(parcel.bytes.clone()).await {
+        match to_client.write_chunk(chunk.bytes.clone()).await {
             Ok(()) => {}
             Err(WriteError::Stopped(_)) => {
-                return give_up(bridge, key, lane, parcel.has_answers).await;
+                return on_stopped(bridge, key, receiver, chunk.has_responses).await;
             }
             Err(_) => return,
         }
     }
-    if to.finish().is_ok() {
+    if to_client.finish().is_ok() {
         let _ = stopped.await;
     }
 }
 
-/// The client takes nothing more from the stream.
-async fn give_up(bridge: &Bridge, key: StreamKey, mut lane: LaneReceiver, missed_answers: bool) {
-    let mut is_missed = missed_answers;
-    // What comes later goes over the control stream.
-    lane.queue.close();
-    while let Ok(parcel) = lane.queue.try_recv() {
-        is_missed |= parcel.has_answers;
+/// Closes the stream after the client has stopped reading it, and reports whether responses were
+/// lost.
+async fn on_stopped(
+    bridge: &Bridge,
+    key: StreamKey,
+    mut receiver: StreamReceiver,
+    lost_current_response: bool,
+) {
+    let mut has_lost_responses = lost_current_response;
+    // Later packets are sent on the control stream.
+    receiver.queue.close();
+    while let Ok(chunk) = receiver.queue.try_recv() {
+        has_lost_responses |= chunk.has_responses;
     }
-    bridge.close_stream(key, is_missed).await;
+    bridge.close_stream(key, has_lost_responses).await;
 }

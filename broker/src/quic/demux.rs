@@ -1,8 +1,8 @@
-//! Which stream a packet belongs to.
+//! Decides on which QUIC stream each outgoing MQTT packet is sent.
 //!
-//! Answers go to the stream that has asked, messages to the data stream that has
-//! subscribed, and everything else to the control stream. A stream that is over owes its
-//! client nothing: what would have gone there goes to the control stream.
+//! Responses go to the stream that sent the request, messages to the data stream that subscribed,
+//! and everything else to the control stream (the client's first stream). Packets for a closed
+//! stream also go to the control stream.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -14,50 +14,52 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::version::Version;
 use thiserror::Error;
 
-use super::packet_head::{is_refusal, packet_id, publish};
+use super::packet_head::{is_failure_ack, packet_id, publish_topic_and_id};
 use super::subscriptions::Subscriptions;
 
-/// A data stream. No number comes twice on a connection.
+/// Identifies a data stream. Keys are never reused within a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct StreamKey(pub(super) u64);
 
+/// The stream that a packet came from or goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lane {
+pub(super) enum StreamRef {
     Control,
     Data(StreamKey),
 }
 
-/// What a client may not do on a data stream.
+/// A client's violation of the rules for data streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub(super) enum Misuse {
-    #[error("a packet of type {0} belongs on the control stream")]
-    OfControl(u8),
-    #[error("a topic alias on a data stream")]
+pub(super) enum StreamViolation {
+    #[error("packet type {0} is only allowed on the control stream")]
+    ControlOnlyPacket(u8),
+    #[error("topic aliases are not allowed on data streams")]
     TopicAlias,
-    #[error("packet id {0} is in use on another stream")]
+    #[error("packet ID {0} is in use on another stream")]
     PacketIdInUse(u16),
 }
 
+/// Routing state of one connection, learned from the packets in both directions.
 pub(super) struct Demux {
     version: Version,
-    /// Those that are open, or owe something still.
+    /// Data streams that are open or still await responses.
     streams: HashMap<StreamKey, DataStream>,
-    /// Who waits for an answer with that packet id; each is of one packet at a time.
-    asked: HashMap<u16, Lane>,
-    /// Where messages have gone that the client has not acknowledged; those on the
-    /// control stream are not in it.
-    delivered: HashMap<u16, StreamKey>,
+    /// The stream that awaits the response for each of the client's packet IDs.
+    requests: HashMap<u16, StreamRef>,
+    /// The data stream of each unacknowledged outgoing message, by packet ID. Messages on the
+    /// control stream are not tracked.
+    deliveries: HashMap<u16, StreamKey>,
     subscriptions: Subscriptions,
 }
 
 #[derive(Debug, Default)]
 struct DataStream {
-    /// Answers that it waits for.
-    asked: usize,
-    /// Messages on it that are not acknowledged.
-    delivered: usize,
-    /// The client sends nothing more on it.
-    is_ending: bool,
+    /// Number of requests that await a response.
+    pending_requests: usize,
+    /// Number of messages sent on the stream and not yet acknowledged.
+    unacked_deliveries: usize,
+    /// The client has finished sending on the stream.
+    is_half_closed: bool,
 }
 
 impl Demux {
@@ -65,74 +67,84 @@ impl Demux {
         Self {
             version,
             streams: HashMap::new(),
-            asked: HashMap::new(),
-            delivered: HashMap::new(),
+            requests: HashMap::new(),
+            deliveries: HashMap::new(),
             subscriptions: Subscriptions::new(hash_seed),
         }
     }
 
     pub(super) fn open(&mut self, stream: StreamKey) {
-        let before = self.streams.insert(stream, DataStream::default());
-        assert!(before.is_none(), "{stream:?} is open");
+        let previous = self.streams.insert(stream, DataStream::default());
+        assert!(previous.is_none(), "{stream:?} is already open");
     }
 
-    /// Looks at a packet of the client. One that may not be there changes nothing, and
-    /// what comes late on a stream that is closed counts as the control stream's.
-    pub(super) fn on_client_packet(&mut self, from: Lane, frame: Frame<'_>) -> Result<(), Misuse> {
-        let kind = frame.first >> 4;
-        if let Lane::Data(_) = from
-            && !matches!(kind, 3..=8 | 10)
+    /// Records a packet from the client. A rejected packet changes no state, and a late packet on a
+    /// closed stream is attributed to the control stream.
+    pub(super) fn on_client_packet(
+        &mut self,
+        source: StreamRef,
+        frame: Frame<'_>,
+    ) -> Result<(), StreamViolation> {
+        let packet_type = frame.first_byte >> 4;
+        // Data streams allow PUBLISH and its acknowledgements (3 to 7), SUBSCRIBE (8) and
+        // UNSUBSCRIBE (10).
+        if let StreamRef::Data(_) = source
+            && !matches!(packet_type, 3..=8 | 10)
         {
-            return Err(Misuse::OfControl(kind));
+            return Err(StreamViolation::ControlOnlyPacket(packet_type));
         }
-        match kind {
-            3 => self.on_publish(from, frame),
+        match packet_type {
+            3 => self.on_publish(source, frame),
             4 | 7 => {
                 self.on_delivery_done(frame.body);
                 Ok(())
             }
-            5 if is_refusal(frame.body) => {
+            5 if is_failure_ack(frame.body) => {
                 self.on_delivery_done(frame.body);
                 Ok(())
             }
-            // The exchange goes on where the client has gone on with it.
+            // PUBREL: the PUBCOMP goes to the stream on which the client continued the QoS 2 flow.
             6 => {
                 if let Some(id) = packet_id(frame.body) {
-                    self.set_asked(id, from);
+                    self.set_request_stream(id, source);
                 }
                 Ok(())
             }
-            8 | 10 => self.on_filters(from, frame),
+            8 | 10 => self.on_subscription_change(source, frame),
             _ => Ok(()),
         }
     }
 
-    fn on_publish(&mut self, from: Lane, frame: Frame<'_>) -> Result<(), Misuse> {
-        // The reactor finds what is wrong with it.
+    fn on_publish(&mut self, source: StreamRef, frame: Frame<'_>) -> Result<(), StreamViolation> {
+        // The reactor reports malformed packets.
         let Ok(Packet::Publish(publish)) = decode(self.version, frame) else {
             return Ok(());
         };
-        if publish.topic_alias.is_some() && from != Lane::Control {
-            return Err(Misuse::TopicAlias);
+        if publish.topic_alias.is_some() && source != StreamRef::Control {
+            return Err(StreamViolation::TopicAlias);
         }
         match publish.packet_id {
-            Some(id) => self.ask(id.get(), from),
+            Some(id) => self.track_request(id.get(), source),
             None => Ok(()),
         }
     }
 
-    fn on_filters(&mut self, from: Lane, frame: Frame<'_>) -> Result<(), Misuse> {
+    fn on_subscription_change(
+        &mut self,
+        source: StreamRef,
+        frame: Frame<'_>,
+    ) -> Result<(), StreamViolation> {
         match decode(self.version, frame) {
             Ok(Packet::Subscribe(subscribe)) => {
-                self.ask(subscribe.packet_id.get(), from)?;
+                self.track_request(subscribe.packet_id.get(), source)?;
                 for request in subscribe.requests.iter() {
-                    self.subscribe(from, request.filter);
+                    self.route_filter(source, request.filter);
                 }
             }
             Ok(Packet::Unsubscribe(unsubscribe)) => {
-                self.ask(unsubscribe.packet_id.get(), from)?;
+                self.track_request(unsubscribe.packet_id.get(), source)?;
                 for filter in unsubscribe.filters.iter() {
-                    self.subscribe(Lane::Control, filter);
+                    self.route_filter(StreamRef::Control, filter);
                 }
             }
             Ok(_) | Err(_) => {}
@@ -140,131 +152,137 @@ impl Demux {
         Ok(())
     }
 
-    /// The control stream has what no data stream has.
-    fn subscribe(&mut self, lane: Lane, filter: &str) {
+    /// Routes messages for `filter` to `target`. Only data stream filters are stored, because the
+    /// control stream is the default.
+    fn route_filter(&mut self, target: StreamRef, filter: &str) {
         let Ok(filter) = TopicFilter::new(filter) else {
             return;
         };
-        match lane.unless_over(&self.streams) {
-            Lane::Data(key) => {
+        match target.or_control_if_closed(&self.streams) {
+            StreamRef::Data(key) => {
                 self.subscriptions.add(filter, key);
             }
-            Lane::Control => self.subscriptions.remove(&filter),
+            StreamRef::Control => self.subscriptions.remove(&filter),
         }
     }
 
-    /// Where a packet for the client goes.
-    pub(super) fn route(&mut self, frame: Frame<'_>) -> Lane {
+    /// Returns the stream for an outgoing packet. Final responses (PUBACK, PUBCOMP, SUBACK,
+    /// UNSUBACK, a failed PUBREC) complete their request; PUBREL follows its PUBLISH.
+    pub(super) fn route(&mut self, frame: Frame<'_>) -> StreamRef {
         let Some(id) = packet_id(frame.body) else {
-            return Lane::Control;
+            return StreamRef::Control;
         };
-        match frame.first >> 4 {
+        match frame.first_byte >> 4 {
             3 => self.route_message(frame),
-            4 | 7 | 9 | 11 => self.take_asked(id),
-            5 if is_refusal(frame.body) => self.take_asked(id),
-            5 => self.asked.get(&id).map_or(Lane::Control, |lane| *lane),
-            6 => self
-                .delivered
+            4 | 7 | 9 | 11 => self.complete_request(id),
+            5 if is_failure_ack(frame.body) => self.complete_request(id),
+            5 => self
+                .requests
                 .get(&id)
-                .map_or(Lane::Control, |key| Lane::Data(*key)),
-            _ => return Lane::Control,
+                .map_or(StreamRef::Control, |target| *target),
+            6 => self
+                .deliveries
+                .get(&id)
+                .map_or(StreamRef::Control, |key| StreamRef::Data(*key)),
+            _ => return StreamRef::Control,
         }
-        .unless_over(&self.streams)
+        .or_control_if_closed(&self.streams)
     }
 
-    fn route_message(&mut self, frame: Frame<'_>) -> Lane {
-        let Some((topic, id)) = publish(frame) else {
-            return Lane::Control;
+    fn route_message(&mut self, frame: Frame<'_>) -> StreamRef {
+        let Some((topic, id)) = publish_topic_and_id(frame) else {
+            return StreamRef::Control;
         };
-        let key = self.subscriptions.stream_of(topic);
+        let key = self.subscriptions.stream_for_topic(topic);
         if let Some(id) = id {
-            self.forget_delivered(id);
+            self.remove_delivery(id);
             if let Some(key) = key
                 && let Some(stream) = self.streams.get_mut(&key)
             {
-                stream.delivered += 1;
-                self.delivered.insert(id, key);
+                stream.unacked_deliveries += 1;
+                self.deliveries.insert(id, key);
             }
         }
-        key.map_or(Lane::Control, Lane::Data)
+        key.map_or(StreamRef::Control, StreamRef::Data)
     }
 
-    /// The client sends nothing more on the stream; its subscriptions are the control
-    /// stream's from now on.
-    pub(super) fn end(&mut self, key: StreamKey) {
+    /// Records that the client has finished sending on the stream. Its subscriptions move to the
+    /// control stream.
+    pub(super) fn half_close(&mut self, key: StreamKey) {
         let Some(stream) = self.streams.get_mut(&key) else {
             return;
         };
-        stream.is_ending = true;
+        stream.is_half_closed = true;
         self.subscriptions.remove_stream(key);
     }
 
-    /// Whether the client waits for nothing more on a stream that it has ended.
+    /// Whether the stream is closed, or half-closed with no responses outstanding.
     pub(super) fn is_done(&self, key: StreamKey) -> bool {
         let stream = self.streams.get(&key);
-        stream.is_none_or(|stream| stream.is_ending && stream.asked == 0)
+        stream.is_none_or(|stream| stream.is_half_closed && stream.pending_requests == 0)
     }
 
-    /// Nothing goes there any more. Returns whether something is missing for it: an
-    /// answer that the client will not get, a message that it may not have got.
+    /// Removes the stream. Returns whether it had unanswered requests or unacknowledged messages,
+    /// which the client may never receive.
     pub(super) fn close(&mut self, key: StreamKey) -> bool {
-        self.end(key);
+        self.half_close(key);
         let stream = self.streams.remove(&key);
-        stream.is_some_and(|stream| stream.asked + stream.delivered > 0)
+        stream.is_some_and(|stream| stream.pending_requests + stream.unacked_deliveries > 0)
     }
 
-    fn ask(&mut self, id: u16, from: Lane) -> Result<(), Misuse> {
-        let before = self.asked.get(&id).copied();
-        let is_elsewhere = before
-            .is_some_and(|before| before != from && before == before.unless_over(&self.streams));
-        if is_elsewhere {
-            return Err(Misuse::PacketIdInUse(id));
+    fn track_request(&mut self, id: u16, source: StreamRef) -> Result<(), StreamViolation> {
+        let previous = self.requests.get(&id).copied();
+        let is_in_use_elsewhere = previous.is_some_and(|previous| {
+            previous != source && previous == previous.or_control_if_closed(&self.streams)
+        });
+        if is_in_use_elsewhere {
+            return Err(StreamViolation::PacketIdInUse(id));
         }
-        self.set_asked(id, from);
+        self.set_request_stream(id, source);
         Ok(())
     }
 
-    fn set_asked(&mut self, id: u16, lane: Lane) {
-        let lane = lane.unless_over(&self.streams);
-        self.take_asked(id);
-        self.asked.insert(id, lane);
-        if let Some(stream) = self.stream(lane) {
-            stream.asked += 1;
+    fn set_request_stream(&mut self, id: u16, target: StreamRef) {
+        let target = target.or_control_if_closed(&self.streams);
+        self.complete_request(id);
+        self.requests.insert(id, target);
+        if let Some(stream) = self.stream_mut(target) {
+            stream.pending_requests += 1;
         }
     }
 
-    fn take_asked(&mut self, id: u16) -> Lane {
-        let lane = self.asked.remove(&id).unwrap_or(Lane::Control);
-        if let Some(stream) = self.stream(lane) {
-            stream.asked -= 1;
+    fn complete_request(&mut self, id: u16) -> StreamRef {
+        let target = self.requests.remove(&id).unwrap_or(StreamRef::Control);
+        if let Some(stream) = self.stream_mut(target) {
+            stream.pending_requests -= 1;
         }
-        lane
+        target
     }
 
     fn on_delivery_done(&mut self, body: &[u8]) {
         if let Some(id) = packet_id(body) {
-            self.forget_delivered(id);
+            self.remove_delivery(id);
         }
     }
 
-    fn forget_delivered(&mut self, id: u16) {
-        if let Entry::Occupied(entry) = self.delivered.entry(id)
+    fn remove_delivery(&mut self, id: u16) {
+        if let Entry::Occupied(entry) = self.deliveries.entry(id)
             && let Some(stream) = self.streams.get_mut(&entry.remove())
         {
-            stream.delivered -= 1;
+            stream.unacked_deliveries -= 1;
         }
     }
 
-    fn stream(&mut self, lane: Lane) -> Option<&mut DataStream> {
-        match lane {
-            Lane::Control => None,
-            Lane::Data(key) => self.streams.get_mut(&key),
+    fn stream_mut(&mut self, target: StreamRef) -> Option<&mut DataStream> {
+        match target {
+            StreamRef::Control => None,
+            StreamRef::Data(key) => self.streams.get_mut(&key),
         }
     }
 }
 
-impl Lane {
-    fn unless_over(self, streams: &HashMap<StreamKey, DataStream>) -> Self {
+impl StreamRef {
+    fn or_control_if_closed(self, streams: &HashMap<StreamKey, DataStream>) -> Self {
         match self {
             Self::Data(key) if streams.contains_key(&key) => self,
             Self::Data(_) | Self::Control => Self::Control,

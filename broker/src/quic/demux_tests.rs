@@ -1,3 +1,5 @@
+//! Tests of how MQTT packets are routed to the control and data streams of a QUIC connection.
+
 use std::num::NonZeroU16;
 
 use proptest::prelude::*;
@@ -11,14 +13,14 @@ use quorate_mqtt::packet_id::PacketId;
 
 use super::*;
 
-const FIRST: Lane = Lane::Data(StreamKey(4));
-const SECOND: Lane = Lane::Data(StreamKey(8));
+const FIRST: StreamRef = StreamRef::Data(StreamKey(4));
+const SECOND: StreamRef = StreamRef::Data(StreamKey(8));
 
-fn id(number: u16) -> PacketId {
-    PacketId::new(number).unwrap()
+fn to_packet_id(id: u16) -> PacketId {
+    PacketId::new(id).unwrap()
 }
 
-fn bytes(packet: &Packet<'_>) -> Vec<u8> {
+fn encoded(packet: &Packet<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode(Version::V5, packet, &mut bytes);
     bytes
@@ -26,18 +28,21 @@ fn bytes(packet: &Packet<'_>) -> Vec<u8> {
 
 fn frame(bytes: &[u8]) -> Frame<'_> {
     match split(bytes, usize::MAX).unwrap() {
-        Split::Whole { frame, bytes: all } if all == bytes.len() => frame,
+        Split::Complete {
+            frame,
+            bytes: length,
+        } if length == bytes.len() => frame,
         other => panic!("{other:?}"),
     }
 }
 
-fn message(topic: &str, number: Option<u16>, qos: QoS) -> Vec<u8> {
-    bytes(&Packet::Publish(Publish {
+fn publish_packet(topic: &str, id: Option<u16>, qos: QoS) -> Vec<u8> {
+    encoded(&Packet::Publish(Publish {
         duplicate: false,
         qos,
         retain: false,
         topic,
-        packet_id: number.map(id),
+        packet_id: id.map(to_packet_id),
         topic_alias: None,
         subscription_ids: Default::default(),
         properties: PublishProperties::default(),
@@ -45,26 +50,26 @@ fn message(topic: &str, number: Option<u16>, qos: QoS) -> Vec<u8> {
     }))
 }
 
-fn subscribe(number: u16, filters: &[&str]) -> Vec<u8> {
+fn subscribe_packet(id: u16, filters: &[&str]) -> Vec<u8> {
     let mut requests = Vec::new();
-    let wanted = filters.iter().map(|filter| FilterRequest {
+    let filter_requests = filters.iter().map(|filter| FilterRequest {
         filter,
-        options: SubscriptionOptions::of_qos(QoS::AtMostOnce),
+        options: SubscriptionOptions::from_qos(QoS::AtMostOnce),
     });
-    SubscribeRequests::write(wanted, Version::V5, &mut requests);
-    bytes(&Packet::Subscribe(Subscribe {
-        packet_id: id(number),
+    SubscribeRequests::write(filter_requests, Version::V5, &mut requests);
+    encoded(&Packet::Subscribe(Subscribe {
+        packet_id: to_packet_id(id),
         subscription_id: None,
         user_properties: Default::default(),
-        requests: SubscribeRequests::of(&requests),
+        requests: SubscribeRequests::from_encoded(&requests),
     }))
 }
 
-/// A packet that is its id, and a reason if there is one.
-fn short(first: u8, number: u16, reason: Option<u8>) -> Vec<u8> {
-    let mut body = number.to_be_bytes().to_vec();
+/// Encodes an acknowledgement: a packet ID and an optional reason code.
+fn ack_packet(first_byte: u8, id: u16, reason: Option<u8>) -> Vec<u8> {
+    let mut body = id.to_be_bytes().to_vec();
     body.extend(reason);
-    let mut packet = vec![first, body.len() as u8];
+    let mut packet = vec![first_byte, body.len() as u8];
     packet.extend(body);
     packet
 }
@@ -77,193 +82,244 @@ fn two_streams() -> Demux {
 }
 
 impl Demux {
-    fn says(&mut self, from: Lane, packet: &[u8]) -> Result<(), Misuse> {
-        let result = self.on_client_packet(from, frame(packet));
+    fn client_sends(&mut self, source: StreamRef, packet: &[u8]) -> Result<(), StreamViolation> {
+        let result = self.on_client_packet(source, frame(packet));
         self.validate();
         result
     }
 
-    fn sends(&mut self, packet: &[u8]) -> Lane {
-        let lane = self.route(frame(packet));
+    fn broker_sends(&mut self, packet: &[u8]) -> StreamRef {
+        let target = self.route(frame(packet));
         self.validate();
-        lane
+        target
     }
 
+    /// Checks that the per-stream counters and subscriptions agree with the routing tables.
     fn validate(&self) {
         self.subscriptions.validate();
-        assert!(self.subscriptions.owners().all(|key| {
+        assert!(self.subscriptions.streams().all(|key| {
             let stream = self.streams.get(&key);
-            stream.is_some_and(|stream| !stream.is_ending)
+            stream.is_some_and(|stream| !stream.is_half_closed)
         }));
         for (key, stream) in &self.streams {
-            let lane = Lane::Data(*key);
-            let asked = self.asked.values().filter(|asked| **asked == lane);
-            assert_eq!(asked.count(), stream.asked);
-            let delivered = self.delivered.values().filter(|to| *to == key);
-            assert_eq!(delivered.count(), stream.delivered);
+            let target = StreamRef::Data(*key);
+            let requests = self
+                .requests
+                .values()
+                .filter(|requests| **requests == target);
+            assert_eq!(requests.count(), stream.pending_requests);
+            let deliveries = self
+                .deliveries
+                .values()
+                .filter(|stream_key| *stream_key == key);
+            assert_eq!(deliveries.count(), stream.unacked_deliveries);
         }
     }
 }
 
 #[test]
-fn answers_go_to_who_has_asked() {
+fn responses_go_to_requesting_stream() {
     let mut demux = two_streams();
     demux
-        .says(FIRST, &message("a", Some(1), QoS::AtLeastOnce))
+        .client_sends(FIRST, &publish_packet("a", Some(1), QoS::AtLeastOnce))
         .unwrap();
     demux
-        .says(SECOND, &message("a", Some(2), QoS::ExactlyOnce))
+        .client_sends(SECOND, &publish_packet("a", Some(2), QoS::ExactlyOnce))
         .unwrap();
     demux
-        .says(Lane::Control, &message("a", Some(3), QoS::AtLeastOnce))
+        .client_sends(
+            StreamRef::Control,
+            &publish_packet("a", Some(3), QoS::AtLeastOnce),
+        )
         .unwrap();
-    demux.says(FIRST, &subscribe(4, &["x"])).unwrap();
-    demux.says(SECOND, &[0xa2, 6, 0, 5, 0, 0, 1, b'x']).unwrap();
-    let table = [
-        (short(0x40, 3, None), Lane::Control),
-        (short(0x40, 1, None), FIRST),
-        (short(0x50, 2, None), SECOND),
+    demux
+        .client_sends(FIRST, &subscribe_packet(4, &["x"]))
+        .unwrap();
+    demux
+        .client_sends(SECOND, &[0xa2, 6, 0, 5, 0, 0, 1, b'x'])
+        .unwrap();
+    let cases = [
+        (ack_packet(0x40, 3, None), StreamRef::Control),
+        (ack_packet(0x40, 1, None), FIRST),
+        (ack_packet(0x50, 2, None), SECOND),
         (vec![0x90, 4, 0, 4, 0, 0], FIRST),
         (vec![0xb0, 4, 0, 5, 0, 0], SECOND),
-        // Nobody waits for them any more, or ever has.
-        (short(0x40, 1, None), Lane::Control),
-        (short(0x40, 9, None), Lane::Control),
-        (vec![0xd0, 0], Lane::Control),
-        (vec![0xe0, 2, 0x8b, 0], Lane::Control),
+        // Packets without a pending request go to the control stream.
+        (ack_packet(0x40, 1, None), StreamRef::Control),
+        (ack_packet(0x40, 9, None), StreamRef::Control),
+        (vec![0xd0, 0], StreamRef::Control),
+        (vec![0xe0, 2, 0x8b, 0], StreamRef::Control),
     ];
-    for (packet, lane) in table {
-        assert_eq!(demux.sends(&packet), lane, "{packet:?}");
+    for (packet, target) in cases {
+        assert_eq!(demux.broker_sends(&packet), target, "{packet:?}");
     }
-    // The exchange of QoS 2 is not over, and goes on where the client goes on.
-    demux.says(SECOND, &short(0x62, 2, None)).unwrap();
-    assert_eq!(demux.sends(&short(0x70, 2, None)), SECOND);
-    assert_eq!(demux.sends(&short(0x70, 2, None)), Lane::Control);
-}
-
-#[test]
-fn a_refused_message_is_over() {
-    let mut demux = two_streams();
+    // The QoS 2 flow is still open; PUBCOMP goes to the stream that sent PUBREL.
     demux
-        .says(FIRST, &message("a", Some(1), QoS::ExactlyOnce))
+        .client_sends(SECOND, &ack_packet(0x62, 2, None))
         .unwrap();
-    assert_eq!(demux.sends(&short(0x50, 1, Some(0x97))), FIRST);
-    demux
-        .says(SECOND, &message("a", Some(1), QoS::ExactlyOnce))
-        .unwrap();
-    assert_eq!(demux.sends(&short(0x50, 1, Some(0x10))), SECOND);
-    let again = message("a", Some(1), QoS::ExactlyOnce);
-    assert_eq!(demux.says(FIRST, &again), Err(Misuse::PacketIdInUse(1)));
-}
-
-#[test]
-fn messages_go_to_who_has_subscribed() {
-    let mut demux = two_streams();
-    demux
-        .says(FIRST, &subscribe(1, &["a/#", "not#valid"]))
-        .unwrap();
-    demux.says(SECOND, &subscribe(2, &["b/+"])).unwrap();
-    demux
-        .says(Lane::Control, &subscribe(3, &["c", "a/#"]))
-        .unwrap();
-    for (topic, lane) in [
-        ("a/x", Lane::Control),
-        ("b/x", SECOND),
-        ("c", Lane::Control),
-    ] {
-        assert_eq!(demux.sends(&message(topic, None, QoS::AtMostOnce)), lane);
-    }
-    demux.says(FIRST, &subscribe(3, &["a/#"])).unwrap_err();
-    demux.says(FIRST, &subscribe(4, &["a/#"])).unwrap();
+    assert_eq!(demux.broker_sends(&ack_packet(0x70, 2, None)), SECOND);
     assert_eq!(
-        demux.sends(&message("a/x", Some(1), QoS::ExactlyOnce)),
+        demux.broker_sends(&ack_packet(0x70, 2, None)),
+        StreamRef::Control
+    );
+}
+
+#[test]
+fn failed_pubrec_releases_packet_id() {
+    let mut demux = two_streams();
+    demux
+        .client_sends(FIRST, &publish_packet("a", Some(1), QoS::ExactlyOnce))
+        .unwrap();
+    assert_eq!(demux.broker_sends(&ack_packet(0x50, 1, Some(0x97))), FIRST);
+    demux
+        .client_sends(SECOND, &publish_packet("a", Some(1), QoS::ExactlyOnce))
+        .unwrap();
+    assert_eq!(demux.broker_sends(&ack_packet(0x50, 1, Some(0x10))), SECOND);
+    let duplicate = publish_packet("a", Some(1), QoS::ExactlyOnce);
+    assert_eq!(
+        demux.client_sends(FIRST, &duplicate),
+        Err(StreamViolation::PacketIdInUse(1))
+    );
+}
+
+#[test]
+fn messages_go_to_subscribing_stream() {
+    let mut demux = two_streams();
+    demux
+        .client_sends(FIRST, &subscribe_packet(1, &["a/#", "not#valid"]))
+        .unwrap();
+    demux
+        .client_sends(SECOND, &subscribe_packet(2, &["b/+"]))
+        .unwrap();
+    demux
+        .client_sends(StreamRef::Control, &subscribe_packet(3, &["c", "a/#"]))
+        .unwrap();
+    for (topic, target) in [
+        ("a/x", StreamRef::Control),
+        ("b/x", SECOND),
+        ("c", StreamRef::Control),
+    ] {
+        assert_eq!(
+            demux.broker_sends(&publish_packet(topic, None, QoS::AtMostOnce)),
+            target
+        );
+    }
+    demux
+        .client_sends(FIRST, &subscribe_packet(3, &["a/#"]))
+        .unwrap_err();
+    demux
+        .client_sends(FIRST, &subscribe_packet(4, &["a/#"]))
+        .unwrap();
+    assert_eq!(
+        demux.broker_sends(&publish_packet("a/x", Some(1), QoS::ExactlyOnce)),
         FIRST
     );
-    assert_eq!(demux.sends(&short(0x62, 1, None)), FIRST);
-    // Any stream may take it away, and any may acknowledge.
+    assert_eq!(demux.broker_sends(&ack_packet(0x62, 1, None)), FIRST);
+    // The client may unsubscribe and acknowledge on any stream.
     demux
-        .says(SECOND, &[0xa2, 8, 0, 6, 0, 0, 3, b'a', b'/', b'#'])
+        .client_sends(SECOND, &[0xa2, 8, 0, 6, 0, 0, 3, b'a', b'/', b'#'])
         .unwrap();
     assert_eq!(
-        demux.sends(&message("a/x", None, QoS::AtMostOnce)),
-        Lane::Control
+        demux.broker_sends(&publish_packet("a/x", None, QoS::AtMostOnce)),
+        StreamRef::Control
     );
-    demux.says(Lane::Control, &short(0x70, 1, None)).unwrap();
-    assert_eq!(demux.sends(&short(0x62, 1, None)), Lane::Control);
+    demux
+        .client_sends(StreamRef::Control, &ack_packet(0x70, 1, None))
+        .unwrap();
+    assert_eq!(
+        demux.broker_sends(&ack_packet(0x62, 1, None)),
+        StreamRef::Control
+    );
 }
 
 #[test]
-fn some_packets_belong_on_the_control_stream() {
+fn data_streams_reject_control_packets_and_topic_aliases() {
     let mut demux = two_streams();
-    for kind in 0..16_u8 {
-        let packet = [kind << 4, 0];
-        let result = demux.says(FIRST, &packet);
-        match kind {
+    for packet_type in 0..16_u8 {
+        let packet = [packet_type << 4, 0];
+        let result = demux.client_sends(FIRST, &packet);
+        match packet_type {
             3..=8 | 10 => assert_eq!(result, Ok(())),
-            kind => assert_eq!(result, Err(Misuse::OfControl(kind))),
+            packet_type => assert_eq!(result, Err(StreamViolation::ControlOnlyPacket(packet_type))),
         }
-        assert_eq!(demux.says(Lane::Control, &packet), Ok(()));
+        assert_eq!(demux.client_sends(StreamRef::Control, &packet), Ok(()));
     }
-    let mut aliased = message("a", None, QoS::AtMostOnce);
-    // A topic alias of 1 in the properties.
+    let mut aliased = publish_packet("a", None, QoS::AtMostOnce);
+    // Insert a Topic Alias property with the value 1.
     aliased.splice(5..6, [3, 0x23, 0, 1]);
     aliased[1] += 3;
     let Ok(Packet::Publish(publish)) = decode(Version::V5, frame(&aliased)) else {
         panic!("{aliased:?}");
     };
     assert_eq!(publish.topic_alias, NonZeroU16::new(1));
-    assert_eq!(demux.says(FIRST, &aliased), Err(Misuse::TopicAlias));
-    assert_eq!(demux.says(Lane::Control, &aliased), Ok(()));
+    assert_eq!(
+        demux.client_sends(FIRST, &aliased),
+        Err(StreamViolation::TopicAlias)
+    );
+    assert_eq!(demux.client_sends(StreamRef::Control, &aliased), Ok(()));
 }
 
 #[test]
-fn a_packet_id_is_on_one_stream() {
+fn packet_id_cannot_be_in_use_on_two_streams() {
     let mut demux = two_streams();
-    let publish = message("a", Some(7), QoS::ExactlyOnce);
-    demux.says(FIRST, &publish).unwrap();
-    demux.says(FIRST, &publish).unwrap();
-    for elsewhere in [SECOND, Lane::Control] {
-        let in_use = Err(Misuse::PacketIdInUse(7));
-        assert_eq!(demux.says(elsewhere, &publish), in_use);
-        assert_eq!(demux.says(elsewhere, &subscribe(7, &["a"])), in_use);
+    let publish = publish_packet("a", Some(7), QoS::ExactlyOnce);
+    demux.client_sends(FIRST, &publish).unwrap();
+    demux.client_sends(FIRST, &publish).unwrap();
+    for other_stream in [SECOND, StreamRef::Control] {
+        let in_use = Err(StreamViolation::PacketIdInUse(7));
+        assert_eq!(demux.client_sends(other_stream, &publish), in_use);
+        assert_eq!(
+            demux.client_sends(other_stream, &subscribe_packet(7, &["a"])),
+            in_use
+        );
     }
-    // Its stream is gone: it may be sent again on another.
+    // Once its stream is closed, the packet may be resent on another.
     assert!(demux.close(StreamKey(4)));
-    demux.says(SECOND, &publish).unwrap();
-    assert_eq!(demux.sends(&short(0x50, 7, None)), SECOND);
+    demux.client_sends(SECOND, &publish).unwrap();
+    assert_eq!(demux.broker_sends(&ack_packet(0x50, 7, None)), SECOND);
 }
 
 #[test]
-fn a_stream_that_has_ended_still_gets_its_answers() {
+fn half_closed_stream_still_gets_responses() {
     let mut demux = two_streams();
     demux
-        .says(FIRST, &message("a", Some(1), QoS::AtLeastOnce))
+        .client_sends(FIRST, &publish_packet("a", Some(1), QoS::AtLeastOnce))
         .unwrap();
-    demux.says(FIRST, &subscribe(2, &["a"])).unwrap();
-    demux.end(StreamKey(4));
+    demux
+        .client_sends(FIRST, &subscribe_packet(2, &["a"]))
+        .unwrap();
+    demux.half_close(StreamKey(4));
     assert!(!demux.is_done(StreamKey(4)));
     assert_eq!(
-        demux.sends(&message("a", None, QoS::AtMostOnce)),
-        Lane::Control
+        demux.broker_sends(&publish_packet("a", None, QoS::AtMostOnce)),
+        StreamRef::Control
     );
-    assert_eq!(demux.sends(&short(0x40, 1, None)), FIRST);
+    assert_eq!(demux.broker_sends(&ack_packet(0x40, 1, None)), FIRST);
     assert!(!demux.is_done(StreamKey(4)));
-    assert_eq!(demux.sends(&[0x90, 4, 0, 2, 0, 0]), FIRST);
+    assert_eq!(demux.broker_sends(&[0x90, 4, 0, 2, 0, 0]), FIRST);
     assert!(demux.is_done(StreamKey(4)));
     assert!(!demux.close(StreamKey(4)));
     assert!(!demux.is_done(StreamKey(8)));
 }
 
 #[test]
-fn what_was_on_a_lost_stream_is_missed() {
+fn closing_stream_reports_unacked_messages() {
     let mut demux = two_streams();
-    demux.says(FIRST, &subscribe(1, &["a"])).unwrap();
-    demux.sends(&[0x90, 4, 0, 1, 0, 0]);
-    assert_eq!(demux.sends(&message("a", Some(1), QoS::AtLeastOnce)), FIRST);
-    assert!(demux.close(StreamKey(4)));
-    demux.says(Lane::Control, &short(0x40, 1, None)).unwrap();
+    demux
+        .client_sends(FIRST, &subscribe_packet(1, &["a"]))
+        .unwrap();
+    demux.broker_sends(&[0x90, 4, 0, 1, 0, 0]);
     assert_eq!(
-        demux.sends(&message("a", Some(1), QoS::AtLeastOnce)),
-        Lane::Control
+        demux.broker_sends(&publish_packet("a", Some(1), QoS::AtLeastOnce)),
+        FIRST
+    );
+    assert!(demux.close(StreamKey(4)));
+    demux
+        .client_sends(StreamRef::Control, &ack_packet(0x40, 1, None))
+        .unwrap();
+    assert_eq!(
+        demux.broker_sends(&publish_packet("a", Some(1), QoS::AtLeastOnce)),
+        StreamRef::Control
     );
     assert!(!demux.close(StreamKey(8)));
     assert!(!demux.close(StreamKey(8)));
@@ -274,79 +330,82 @@ enum Step {
     Client(u64, Vec<u8>),
     Broker(Vec<u8>),
     Open,
-    End(u64),
+    HalfClose(u64),
     Close(u64),
 }
 
-fn packet() -> impl Strategy<Value = Vec<u8>> {
+fn any_packet() -> impl Strategy<Value = Vec<u8>> {
     let topic = prop_oneof!["[ab]", "[ab]/[ab]"];
     let filter = prop_oneof!["[ab]", "[ab]/\\+", "#", "\\$share/g/[ab]"];
-    let number = 1_u16..5;
+    let id = 1_u16..5;
     prop_oneof![
-        (topic, number.clone(), 0_u8..3).prop_map(|(topic, number, qos)| {
-            let (qos, number) = match qos {
+        (topic, id.clone(), 0_u8..3).prop_map(|(topic, id, qos)| {
+            let (qos, id) = match qos {
                 0 => (QoS::AtMostOnce, None),
-                1 => (QoS::AtLeastOnce, Some(number)),
-                _ => (QoS::ExactlyOnce, Some(number)),
+                1 => (QoS::AtLeastOnce, Some(id)),
+                _ => (QoS::ExactlyOnce, Some(id)),
             };
-            message(&topic, number, qos)
+            publish_packet(&topic, id, qos)
         }),
-        (number.clone(), filter).prop_map(|(number, filter)| subscribe(number, &[&filter])),
+        (id.clone(), filter).prop_map(|(id, filter)| subscribe_packet(id, &[&filter])),
         (
             4_u8..8,
-            number,
+            id,
             proptest::option::of(prop_oneof![Just(0), Just(0x80_u8)])
         )
-            .prop_map(|(kind, number, reason)| short(kind << 4, number, reason)),
-        (any::<u8>(), proptest::collection::vec(any::<u8>(), 0..6)).prop_map(|(first, body)| {
-            let mut packet = vec![first, body.len() as u8];
-            packet.extend(body);
-            packet
-        }),
+            .prop_map(|(packet_type, id, reason)| ack_packet(packet_type << 4, id, reason)),
+        (any::<u8>(), proptest::collection::vec(any::<u8>(), 0..6)).prop_map(
+            |(first_byte, body)| {
+                let mut packet = vec![first_byte, body.len() as u8];
+                packet.extend(body);
+                packet
+            }
+        ),
     ]
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        4 => (0_u64..4, packet()).prop_map(|(from, packet)| Step::Client(from, packet)),
-        4 => packet().prop_map(Step::Broker),
+        4 => (0_u64..4, any_packet()).prop_map(|(source, packet)| Step::Client(source, packet)),
+        4 => any_packet().prop_map(Step::Broker),
         1 => Just(Step::Open),
-        1 => (1_u64..4).prop_map(Step::End),
+        1 => (1_u64..4).prop_map(Step::HalfClose),
         1 => (1_u64..4).prop_map(Step::Close),
     ]
 }
 
 proptest! {
     #[test]
-    fn whatever_is_said_the_books_are_right(steps in proptest::collection::vec(step(), 0..80)) {
+    fn routing_state_stays_consistent(steps in proptest::collection::vec(any_step(), 0..80)) {
         let mut demux = Demux::new(Version::V5, 1);
-        let mut open: Vec<u64> = Vec::new();
-        let mut next = 4;
+        let mut open_streams: Vec<u64> = Vec::new();
+        let mut next_key = 4;
         for step in steps {
-            // Streams are chosen by their place, so that most steps mean one that there is.
-            let chosen = |place: u64| open.get(place.wrapping_sub(1) as usize).copied();
+            // Steps pick a stream by its 1-based position among the open ones, so that most hit an
+            // existing stream.
+            let stream_at = |position: u64| open_streams.get(position.wrapping_sub(1) as usize).copied();
             match step {
-                Step::Client(place, packet) => {
-                    let from = chosen(place).map_or(Lane::Control, |key| Lane::Data(StreamKey(key)));
-                    let _ = demux.says(from, &packet);
+                Step::Client(position, packet) => {
+                    let source = stream_at(position).map_or(StreamRef::Control, |key| StreamRef::Data(StreamKey(key)));
+                    let _ = demux.client_sends(source, &packet);
                 }
                 Step::Broker(packet) => {
-                    if let Lane::Data(StreamKey(key)) = demux.sends(&packet) {
+                    if let StreamRef::Data(StreamKey(key)) = demux.broker_sends(&packet) {
                         prop_assert!(demux.streams.contains_key(&StreamKey(key)));
                     }
                 }
                 Step::Open => {
-                    demux.open(StreamKey(next));
-                    open.push(next);
-                    next += 4;
+                    demux.open(StreamKey(next_key));
+                    open_streams.push(next_key);
+                    next_key += 4;
                 }
-                Step::End(place) | Step::Close(place) if chosen(place).is_none() => {}
-                Step::End(place) => {
-                    let key = open.remove(place as usize - 1);
-                    demux.end(StreamKey(key));
+                Step::HalfClose(position) | Step::Close(position) if stream_at(position).is_none() => {}
+                Step::HalfClose(position) => {
+                    let key = open_streams.remove(position as usize - 1);
+                    demux.half_close(StreamKey(key));
                 }
-                Step::Close(place) => {
-                    let key = open.remove(place as usize - 1);
+                Step::Close(position) => {
+                    let key = open_streams.remove(position as usize - 1);
                     demux.close(StreamKey(key));
                     prop_assert!(demux.is_done(StreamKey(key)));
                 }

@@ -1,4 +1,6 @@
-//! From a reactor to its client's streams.
+//! The reactor-to-client half of a QUIC bridge: reads MQTT bytes from the reactor's socket and
+//! writes them to the control stream or, once there are data streams, to the stream that each
+//! packet belongs to.
 
 use std::convert::Infallible;
 use std::io;
@@ -9,68 +11,68 @@ use quinn::{SendStream, StoppedError, WriteError};
 use tokio::net::unix::OwnedReadHalf;
 use tokio::sync::mpsc;
 
-use super::boundary::Boundary;
+use super::boundary::BoundaryTracker;
 use super::bridge::{Bridge, Stage};
-use super::cut::cut;
-use super::lanes::Slot;
-use super::packet_head::lets_in;
+use super::packet_head::is_successful_connack;
+use super::split::split_packets;
+use super::stream_queues::LazyStreamQueues;
 
-/// Of one read.
-const CHUNK_BYTES: usize = 16 * 1024;
+/// Maximum size of one read from the reactor's socket.
+const READ_CHUNK_BYTES: usize = 16 * 1024;
 
 struct Downlink<'a> {
     bridge: &'a Bridge,
     control: SendStream,
-    way: Way,
+    mode: Mode,
 }
 
-enum Way {
-    /// Until a CONNACK lets the client in. The rest of a packet has to come.
-    Opening(BytesMut),
-    /// All is the control stream's.
-    Single(Boundary),
-    /// Each packet goes where it belongs.
-    Many(BytesMut),
+enum Mode {
+    /// Watching for a successful CONNACK. Holds a partial packet.
+    AwaitingConnAck(BytesMut),
+    /// Bytes are relayed unchanged to the control stream.
+    SingleStream(BoundaryTracker),
+    /// Each packet is routed to its stream. Holds a partial packet.
+    MultiStream(BytesMut),
 }
 
-/// Ends when the reactor has, and the client has got all of it.
+/// Returns once the reactor has closed its socket and all streams have delivered their output.
 pub(super) async fn run(
     bridge: &Bridge,
-    mut from: OwnedReadHalf,
+    mut from_reactor: OwnedReadHalf,
     control: SendStream,
-    mut absence: mpsc::Receiver<Infallible>,
+    mut streams_done: mpsc::Receiver<Infallible>,
 ) {
     let mut downlink = Downlink {
         bridge,
         control,
-        way: Way::Opening(BytesMut::new()),
+        mode: Mode::AwaitingConnAck(BytesMut::new()),
     };
-    if let Err(error) = downlink.pass_all(&mut from).await {
-        tracing::debug!(%error, "a client takes nothing more");
-        // What it has sent before may still be on its way to the reactor, which reads
-        // on only if somebody takes its answers.
-        let end = async {
+    if let Err(error) = downlink.relay_all(&mut from_reactor).await {
+        tracing::debug!(%error, "QUIC control stream is no longer writable");
+        // The client's earlier packets may still be on their way to the reactor, which keeps
+        // reading only while its output is drained. Discard that output.
+        let shut_down_uplink = async {
             if let WriteError::Stopped(_) = error {
-                bridge.uplink.lock().await.end().await;
+                bridge.uplink.lock().await.shutdown().await;
             }
         };
-        let discard = async { while read(&mut from).await.is_some() {} };
-        tokio::join!(end, discard);
+        let discard = async { while read_chunk(&mut from_reactor).await.is_some() {} };
+        tokio::join!(shut_down_uplink, discard);
     }
-    bridge.advance(Stage::Over);
-    *bridge.slot() = Slot::Over;
+    bridge.advance_to(Stage::Closed);
+    *bridge.lock_streams() = LazyStreamQueues::Closed;
     if downlink.control.finish().is_ok() {
         let _ = downlink.control.stopped().await;
     }
-    // Nothing is ever sent here: it ends with the last stream.
-    let _ = absence.recv().await;
+    // Nothing is ever sent: this returns when the last data stream drops its sender.
+    let _ = streams_done.recv().await;
 }
 
-/// None at the end.
-async fn read(from: &mut OwnedReadHalf) -> Option<Bytes> {
+/// Returns `None` at end of file or on error.
+async fn read_chunk(from_reactor: &mut OwnedReadHalf) -> Option<Bytes> {
     loop {
-        from.readable().await.ok()?;
-        match try_read(from) {
+        from_reactor.readable().await.ok()?;
+        match try_read(from_reactor) {
             Ok(bytes) if bytes.is_empty() => return None,
             Ok(bytes) => return Some(bytes),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -79,20 +81,21 @@ async fn read(from: &mut OwnedReadHalf) -> Option<Bytes> {
     }
 }
 
-/// An idle connection has no buffer.
-fn try_read(from: &OwnedReadHalf) -> io::Result<Bytes> {
-    let mut buffer = [0; CHUNK_BYTES];
-    let read = from.try_read(&mut buffer)?;
-    Ok(Bytes::copy_from_slice(&buffer[..read]))
+/// Reads through a stack buffer, so that an idle connection holds none.
+fn try_read(from_reactor: &OwnedReadHalf) -> io::Result<Bytes> {
+    let mut buffer = [0; READ_CHUNK_BYTES];
+    let length = from_reactor.try_read(&mut buffer)?;
+    Ok(Bytes::copy_from_slice(&buffer[..length]))
 }
 
 impl Downlink<'_> {
-    /// An error is why the client takes nothing more.
-    async fn pass_all(&mut self, from: &mut OwnedReadHalf) -> Result<(), WriteError> {
+    /// Relays until the reactor closes its socket. Fails if the control stream can no longer be
+    /// written.
+    async fn relay_all(&mut self, from_reactor: &mut OwnedReadHalf) -> Result<(), WriteError> {
         let mut stopped = pin!(self.control.stopped());
         loop {
             let bytes = tokio::select! {
-                bytes = read(from) => bytes,
+                bytes = read_chunk(from_reactor) => bytes,
                 stopped = &mut stopped => {
                     return Err(match stopped {
                         Ok(Some(code)) => WriteError::Stopped(code),
@@ -105,88 +108,88 @@ impl Downlink<'_> {
                 }
             };
             match bytes {
-                Some(bytes) => self.pass(bytes).await?,
+                Some(bytes) => self.relay(bytes).await?,
                 None => return Ok(()),
             }
         }
     }
 
-    async fn pass(&mut self, bytes: Bytes) -> Result<(), WriteError> {
-        match &mut self.way {
-            Way::Opening(begun) => {
-                begun.extend_from_slice(&bytes);
-                let mut is_in = false;
-                let (whole, _) = cut(begun, usize::MAX, |frame, _| {
-                    is_in |= lets_in(frame);
+    async fn relay(&mut self, bytes: Bytes) -> Result<(), WriteError> {
+        match &mut self.mode {
+            Mode::AwaitingConnAck(buffer) => {
+                buffer.extend_from_slice(&bytes);
+                let mut is_accepted = false;
+                let (consumed, _) = split_packets(buffer, usize::MAX, |frame, _| {
+                    is_accepted |= is_successful_connack(frame);
                     Ok::<_, Infallible>(())
                 });
-                let packets = begun.split_to(whole).freeze();
-                let rest = is_in.then(|| std::mem::take(begun).freeze());
-                self.write(packets).await?;
+                let packets = buffer.split_to(consumed).freeze();
+                let rest = is_accepted.then(|| std::mem::take(buffer).freeze());
+                self.write_control(packets).await?;
                 if let Some(rest) = rest {
-                    self.bridge.advance(Stage::Single);
-                    self.way = Way::Single(Boundary::default());
-                    self.pass_single(rest).await?;
+                    self.bridge.advance_to(Stage::SingleStream);
+                    self.mode = Mode::SingleStream(BoundaryTracker::default());
+                    self.relay_single_stream(rest).await?;
                 }
                 Ok(())
             }
-            Way::Single(_) => self.pass_single(bytes).await,
-            Way::Many(_) => self.pass_many(bytes).await,
+            Mode::SingleStream(_) => self.relay_single_stream(bytes).await,
+            Mode::MultiStream(_) => self.relay_multi_stream(bytes).await,
         }
     }
 
-    async fn write(&mut self, bytes: Bytes) -> Result<(), WriteError> {
+    async fn write_control(&mut self, bytes: Bytes) -> Result<(), WriteError> {
         match bytes.is_empty() {
             true => Ok(()),
             false => self.control.write_chunk(bytes).await,
         }
     }
 
-    async fn pass_single(&mut self, bytes: Bytes) -> Result<(), WriteError> {
-        let Way::Single(boundary) = &mut self.way else {
+    async fn relay_single_stream(&mut self, bytes: Bytes) -> Result<(), WriteError> {
+        let Mode::SingleStream(boundary) = &mut self.mode else {
             return Ok(());
         };
-        if !self.bridge.is_at(Stage::Switching) {
-            boundary.take_all(&bytes);
-            return self.write(bytes).await;
+        if !self.bridge.has_reached(Stage::Switching) {
+            boundary.advance(&bytes);
+            return self.write_control(bytes).await;
         }
         let rest = match boundary.is_between_packets() {
             true => bytes,
             false => {
-                let taken = boundary.take_one(&bytes);
-                let is_between = boundary.is_between_packets();
-                self.write(bytes.slice(..taken)).await?;
-                if !is_between {
+                let packet_tail_len = boundary.advance_to_boundary(&bytes);
+                let at_boundary = boundary.is_between_packets();
+                self.write_control(bytes.slice(..packet_tail_len)).await?;
+                if !at_boundary {
                     return Ok(());
                 }
-                bytes.slice(taken..)
+                bytes.slice(packet_tail_len..)
             }
         };
-        self.way = Way::Many(BytesMut::new());
-        self.pass_many(rest).await
+        self.mode = Mode::MultiStream(BytesMut::new());
+        self.relay_multi_stream(rest).await
     }
 
-    async fn pass_many(&mut self, bytes: Bytes) -> Result<(), WriteError> {
-        let Way::Many(begun) = &mut self.way else {
+    async fn relay_multi_stream(&mut self, bytes: Bytes) -> Result<(), WriteError> {
+        let Mode::MultiStream(buffer) = &mut self.mode else {
             return Ok(());
         };
-        begun.extend_from_slice(&bytes);
-        let (batches, whole) = match self.bridge.slot().get() {
-            Some(lanes) => lanes.sort(begun),
+        buffer.extend_from_slice(&bytes);
+        let (batches, consumed) = match self.bridge.lock_streams().get() {
+            Some(queues) => queues.route_packets(buffer),
             None => return Ok(()),
         };
-        let packets = begun.split_to(whole).freeze();
-        if begun.is_empty() {
-            *begun = BytesMut::new();
+        let packets = buffer.split_to(consumed).freeze();
+        if buffer.is_empty() {
+            *buffer = BytesMut::new();
         }
         for batch in batches {
             let bytes = packets.slice(batch.range);
-            let unplaced = match batch.to {
-                Some(lane) => lane.put(bytes, batch.has_answers).await.err(),
+            let for_control_stream = match batch.sender {
+                Some(sender) => sender.send(bytes, batch.has_responses).await.err(),
                 None => Some(bytes),
             };
-            if let Some(bytes) = unplaced {
-                self.write(bytes).await?;
+            if let Some(bytes) = for_control_stream {
+                self.write_control(bytes).await?;
             }
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! The thread of a QUIC listener.
+//! A QUIC listener: a dedicated thread and Tokio runtime that accept connections and bridge them to
+//! the reactors.
 
 use std::io;
 use std::net::UdpSocket;
@@ -13,33 +14,34 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::bridge::expect_no_panic;
+use super::accept::{AcceptState, ConnectionPermit, serve};
+use super::bridge::propagate_panic;
 use super::config::server_config;
-use super::door::{AcceptState, ConnectionPermit, serve};
 use crate::shared::Shared;
 use crate::token_bucket::TokenBucket;
 
-/// How long it takes at most, when the reactors are gone, until clients know.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// Limit on each wait during shutdown: for connections to flush their output, then for the endpoint
+/// to become idle.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// It ends when it is dropped, too.
+/// Handle to the listener thread. Dropping it also stops the thread.
 pub(crate) struct QuicListener {
     endpoint: Endpoint,
-    orders: watch::Sender<Order>,
+    commands: watch::Sender<ListenerCommand>,
     thread: JoinHandle<io::Result<()>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum ListenerCommand {
     Serve,
-    /// No more clients.
-    AcceptNoMore,
-    /// The reactors are gone.
-    End,
+    /// Accept no new connections, but keep serving existing ones.
+    StopAccepting,
+    /// The reactors have stopped: close all connections and exit.
+    Shutdown,
 }
 
 impl QuicListener {
-    /// Begins to serve on a socket that is bound.
+    /// Starts the thread on a bound socket. `listener` is the index in the configuration.
     pub(crate) fn start(
         socket: UdpSocket,
         shared: &Arc<Shared>,
@@ -47,33 +49,33 @@ impl QuicListener {
     ) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let endpoint = {
-            let _inside = runtime.enter();
+            let _runtime_guard = runtime.enter();
             let config = EndpointConfig::default();
             Endpoint::new(config, None, socket, Arc::new(TokioRuntime))?
         };
-        let (orders, receiver) = watch::channel(Order::Serve);
-        let door = Arc::new(AcceptState {
+        let (commands, receiver) = watch::channel(ListenerCommand::Serve);
+        let state = Arc::new(AcceptState {
             shared: Arc::clone(shared),
             listener,
-            handed_over: AtomicUsize::new(0),
+            dispatched: AtomicUsize::new(0),
             handshakes: AtomicUsize::new(0),
         });
         if let Some(tls) = shared.listeners[listener].tls() {
             let config = server_config(&tls.current()).map_err(io::Error::other)?;
             endpoint.set_server_config(Some(config));
         }
-        let acceptor = Acceptor::new(endpoint.clone(), door, receiver);
+        let acceptor = Acceptor::new(endpoint.clone(), state, receiver);
         let thread = std::thread::Builder::new()
             .name(format!("quic-{listener}"))
             .spawn(move || acceptor.run(&runtime))?;
         Ok(Self {
             endpoint,
-            orders,
+            commands,
             thread,
         })
     }
 
-    /// For connections that are made from now on.
+    /// Replaces the TLS configuration for new connections.
     pub(crate) fn set_tls(&self, tls: &Arc<rustls::ServerConfig>) -> Result<(), rustls::Error> {
         self.endpoint.set_server_config(Some(server_config(tls)?));
         Ok(())
@@ -83,120 +85,128 @@ impl QuicListener {
         self.thread.is_finished()
     }
 
-    pub(crate) fn accept_no_more(&self) {
-        self.orders.send_replace(Order::AcceptNoMore);
+    pub(crate) fn stop_accepting(&self) {
+        self.commands.send_replace(ListenerCommand::StopAccepting);
     }
 
-    /// Returns the thread, which ends when all clients have got their last words.
-    pub(crate) fn end(self) -> JoinHandle<io::Result<()>> {
-        self.orders.send_replace(Order::End);
+    /// Requests shutdown and returns the thread, which exits once the remaining output is delivered
+    /// or times out.
+    pub(crate) fn shutdown(self) -> JoinHandle<io::Result<()>> {
+        self.commands.send_replace(ListenerCommand::Shutdown);
         self.thread
     }
 }
 
 struct Acceptor {
     endpoint: Endpoint,
-    door: Arc<AcceptState>,
-    orders: watch::Receiver<Order>,
-    pace: Option<TokenBucket>,
+    state: Arc<AcceptState>,
+    commands: watch::Receiver<ListenerCommand>,
+    connect_limiter: Option<TokenBucket>,
     connections: JoinSet<()>,
 }
 
 impl Acceptor {
-    fn new(endpoint: Endpoint, door: Arc<AcceptState>, orders: watch::Receiver<Order>) -> Self {
-        let rate = door.shared.listeners[door.listener].config.max_connect_rate;
-        let now = door.shared.clock.now();
+    fn new(
+        endpoint: Endpoint,
+        state: Arc<AcceptState>,
+        commands: watch::Receiver<ListenerCommand>,
+    ) -> Self {
+        let rate = state.shared.listeners[state.listener]
+            .config
+            .max_connect_rate;
+        let now = state.shared.clock.now();
         Self {
             endpoint,
-            orders,
-            pace: rate.map(|rate| TokenBucket::full(rate, now)),
+            commands,
+            connect_limiter: rate.map(|rate| TokenBucket::full(rate, now)),
             connections: JoinSet::new(),
-            door,
+            state,
         }
     }
 
     fn run(mut self, runtime: &Runtime) -> io::Result<()> {
         runtime.block_on(async {
-            let served = self.accept_all().await;
-            // Who comes now gets no answer.
+            let result = self.accept_loop().await;
+            // Stop responding to new connection attempts.
             self.endpoint.set_server_config(None);
-            if served.is_ok() {
-                self.let_part().await;
+            if result.is_ok() {
+                self.drain().await;
             }
-            self.end().await;
-            served
+            self.close().await;
+            result
         })
     }
 
-    /// Until it is told otherwise, or has no socket any more.
-    async fn accept_all(&mut self) -> io::Result<()> {
-        let mut orders = self.orders.clone();
+    /// Accepts connections until told to stop. Fails if the endpoint closes.
+    async fn accept_loop(&mut self) -> io::Result<()> {
+        let mut commands = self.commands.clone();
         loop {
             tokio::select! {
-                _ = orders.wait_for(|order| *order != Order::Serve) => return Ok(()),
-                Some(ended) = self.connections.join_next() => expect_no_panic(ended),
-                incoming = next(&self.endpoint, &self.door, &mut self.pace) => match incoming {
-                    Some(incoming) => self.welcome(incoming),
-                    None => return Err(io::Error::other("a QUIC listener has lost its socket")),
+                _ = commands.wait_for(|command| *command != ListenerCommand::Serve) => return Ok(()),
+                Some(result) = self.connections.join_next() => propagate_panic(result),
+                incoming = next_incoming(&self.endpoint, &self.state, &mut self.connect_limiter) => match incoming {
+                    Some(incoming) => self.handle_incoming(incoming),
+                    None => return Err(io::Error::other("QUIC listener lost its socket")),
                 },
             }
         }
     }
 
-    fn welcome(&mut self, incoming: Incoming) {
+    fn handle_incoming(&mut self, incoming: Incoming) {
         let peer = incoming.remote_address();
-        if self.door.wants_proof(&incoming) {
+        if self.state.requires_retry(&incoming) {
             if let Err(error) = incoming.retry() {
                 error.into_incoming().ignore();
             }
             return;
         }
-        if let Some(pace) = &mut self.pace {
-            pace.take(1);
+        if let Some(connect_limiter) = &mut self.connect_limiter {
+            connect_limiter.take(1);
         }
-        match ConnectionPermit::take(&self.door) {
-            Some(counted) => {
-                let serving = serve(counted, incoming, self.orders.clone());
-                self.connections.spawn(serving);
+        match ConnectionPermit::try_acquire(&self.state) {
+            Some(permit) => {
+                let task = serve(permit, incoming, self.commands.clone());
+                self.connections.spawn(task);
             }
             None => {
-                tracing::debug!(%peer, "refused: the listener has all the connections it may have");
+                tracing::debug!(%peer, "connection refused: listener is at its connection limit");
                 incoming.refuse();
             }
         }
     }
 
-    /// Waits until the reactors have let go of all clients, and those know.
-    async fn let_part(&mut self) {
-        let mut orders = self.orders.clone();
-        let reactors = orders.wait_for(|order| *order == Order::End);
-        let _ = reactors.await;
-        let parting = async {
-            while let Some(ended) = self.connections.join_next().await {
-                expect_no_panic(ended);
+    /// Waits for the shutdown command, then gives connections a limited time to finish.
+    async fn drain(&mut self) {
+        let mut commands = self.commands.clone();
+        let shutdown_requested = commands.wait_for(|command| *command == ListenerCommand::Shutdown);
+        let _ = shutdown_requested.await;
+        let all_finished = async {
+            while let Some(result) = self.connections.join_next().await {
+                propagate_panic(result);
             }
         };
-        let _ = timeout(FAREWELL, parting).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, all_finished).await;
     }
 
-    async fn end(&mut self) {
+    async fn close(&mut self) {
         self.endpoint.close(VarInt::from_u32(0), b"");
-        let _ = timeout(FAREWELL, self.endpoint.wait_idle()).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.endpoint.wait_idle()).await;
         self.connections.shutdown().await;
     }
 }
 
-/// Those above the rate wait. None when there is no socket any more.
-async fn next(
+/// Returns the next connection attempt once the connect rate limit allows it, or `None` if the
+/// endpoint has closed.
+async fn next_incoming(
     endpoint: &Endpoint,
-    door: &AcceptState,
-    pace: &mut Option<TokenBucket>,
+    state: &AcceptState,
+    connect_limiter: &mut Option<TokenBucket>,
 ) -> Option<Incoming> {
-    if let Some(pace) = pace {
-        while pace.available(door.shared.clock.now()) == 0 {
-            let now = door.shared.clock.now();
-            let wait = now.millis_until(pace.ready_at(1)).max(1);
-            sleep(Duration::from_millis(wait)).await;
+    if let Some(connect_limiter) = connect_limiter {
+        while connect_limiter.available(state.shared.clock.now()) == 0 {
+            let now = state.shared.clock.now();
+            let wait_ms = now.millis_until(connect_limiter.ready_at(1)).max(1);
+            sleep(Duration::from_millis(wait_ms)).await;
         }
     }
     endpoint.accept().await

@@ -1,3 +1,5 @@
+//! Checks that the QUIC listener thread exits with an error when its endpoint closes unexpectedly.
+
 use std::thread::sleep;
 use std::time::Instant;
 
@@ -11,31 +13,31 @@ use quorate_mqtt::limits::Limits;
 
 use super::*;
 use crate::authentication::Authenticator;
-use crate::carrier::ListenerTransport;
 use crate::config::{AuthenticationConfig, BrokerConfig, ListenerConfig, SharedStrategy};
 use crate::control_plane::{ControlPlane, ProposalCallback, VisibilityWait};
 use crate::listener::Listener;
+use crate::listener_transport::ListenerTransport;
 use crate::mailbox::Mailbox;
-use crate::neighbours::Peers;
+use crate::peers::Peers;
 use crate::reactor::Clock;
 
-/// Nobody comes so far that it is asked.
+/// A stub control plane. No client in this test gets far enough to use it.
 struct NoCluster;
 
 impl ControlPlane for NoCluster {
     fn propose(&self, commands: Vec<Command>, _: ProposalCallback) {
-        panic!("{commands:?} was proposed");
+        panic!("unexpected proposal: {commands:?}");
     }
 
     fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
 
-    fn when_heeded(&self, _: Revision, _: VisibilityWait, then: Box<dyn FnOnce(bool) + Send>) {
-        then(true);
+    fn when_visible(&self, _: Revision, _: VisibilityWait, callback: Box<dyn FnOnce(bool) + Send>) {
+        callback(true);
     }
 }
 
-/// Of a listener without certificates: it has no answer for anybody.
-fn shared() -> Arc<Shared> {
+/// Broker state with one listener, which has no certificate and so answers no client.
+fn broker_state() -> Arc<Shared> {
     let listener = ListenerConfig {
         name: "some.name".to_owned(),
         bind: ([127, 0, 0, 1], 0).into(),
@@ -44,7 +46,7 @@ fn shared() -> Arc<Shared> {
         first_packet_timeout: Duration::from_secs(20),
         max_bytes_rate: None,
         max_messages_rate: None,
-        carrier: ListenerTransport::TCP,
+        transport: ListenerTransport::TCP,
     };
     let config = BrokerConfig {
         listeners: vec![listener.clone()],
@@ -52,22 +54,22 @@ fn shared() -> Arc<Shared> {
         limits: Limits::default(),
         max_partial_packet_bytes: 1 << 20,
         max_sessions: 100,
-        retained_bound: RetainedQuota::NONE,
+        retained_quota: RetainedQuota::UNLIMITED,
         shared_strategy: SharedStrategy::RoundRobin,
-        keeps_qos_0: false,
+        keep_qos_0: false,
         threads: 1,
         server_reference: None,
         hash_seed: 7,
         drain_timeout: Duration::from_secs(5),
-        planted: ActiveMutant::NOTHING,
+        mutant: ActiveMutant::NONE,
     };
-    let doorkeeper = Authenticator::new(&config.authentication).unwrap();
+    let authenticator = Authenticator::new(&config.authentication).unwrap();
     let waker = Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
     Arc::new(Shared::new(
         config,
         vec![Listener::new(listener).unwrap()],
         Arc::new(NoCluster),
-        doorkeeper,
+        authenticator,
         vec![Mailbox::new(waker)],
         Peers::default(),
         Clock::start(),
@@ -75,18 +77,18 @@ fn shared() -> Arc<Shared> {
 }
 
 #[test]
-fn a_listener_that_has_lost_its_socket_ends_and_says_why() {
+fn listener_exits_with_error_when_socket_is_lost() {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let listener = QuicListener::start(socket, &shared(), 0).unwrap();
+    let listener = QuicListener::start(socket, &broker_state(), 0).unwrap();
     sleep(Duration::from_millis(20));
     assert!(!listener.is_finished());
-    // To who accepts it is the same.
+    // To the accept loop, a closed endpoint looks the same as a lost socket.
     listener.endpoint.close(VarInt::from_u32(0), b"");
     let deadline = Instant::now() + Duration::from_secs(20);
     while !listener.is_finished() {
-        assert!(Instant::now() < deadline, "nobody has noticed");
+        assert!(Instant::now() < deadline, "listener thread did not exit");
         sleep(Duration::from_millis(5));
     }
-    let why = listener.end().join().unwrap().unwrap_err();
-    assert!(why.to_string().contains("lost its socket"), "{why}");
+    let error = listener.shutdown().join().unwrap().unwrap_err();
+    assert!(error.to_string().contains("lost its socket"), "{error}");
 }

@@ -1,28 +1,35 @@
-//! MQTT over QUIC.
+//! MQTT over QUIC. Each QUIC connection is bridged to a reactor through a Unix socket pair, so
+//! reactors treat it like a TCP connection.
 //!
 //! ```text
 //!                  QuicListener: a thread, a runtime, an endpoint
 //! client                 |                                      reactor
-//! control stream <-> Bridge <== a pair of sockets, MQTT as on TCP ==> Connection
-//! data streams   <->   | uplink:   whole packets of all streams, one after another
-//!                      | downlink: each packet to the stream that it belongs to
+//! control stream <-> Bridge <===== socket pair, MQTT as on TCP =====> Connection
+//! data streams   <->   | uplink:   merges complete packets from all streams
+//!                      | downlink: routes each packet to its stream
 //! ```
 //!
-//! A client with one stream has its bytes passed on as they come. With the first data
-//! stream packets are cut, and [`Demux`](demux::Demux) knows which stream has asked for
-//! what; `docs/adr/0021-quic-by-a-bridge.md` says what may be said where.
+//! While a client uses only its first stream, the control stream, bytes are relayed unchanged. Once
+//! it opens a data stream, the bridge splits them into packets, and [`Demux`](demux::Demux) tracks
+//! which stream each packet belongs to. `docs/adr/0021-quic-bridge.md` specifies which packets
+//! are allowed on which stream.
+//!
+//! - `listener`, `accept`, `config`: accepting connections.
+//! - `bridge`, `uplink`, `downlink`, `data_stream`, `stream_queues`: relaying bytes.
+//! - `demux`, `subscriptions`: routing packets to streams.
+//! - `boundary`, `split`, `packet_head`: minimal MQTT parsing.
 
+mod accept;
 mod boundary;
 mod bridge;
 mod config;
-mod cut;
 mod data_stream;
 mod demux;
-mod door;
 mod downlink;
-mod lanes;
 mod listener;
 mod packet_head;
+mod split;
+mod stream_queues;
 mod subscriptions;
 mod uplink;
 

@@ -1,4 +1,5 @@
-//! Which data stream has subscribed to what.
+//! Maps the topic filters of one QUIC connection to the data streams that subscribed to them, so
+//! that each message is sent on its subscriber's stream.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,27 +8,27 @@ use quorate_model::topic::index::FilterIndex;
 
 use super::demux::StreamKey;
 
-/// Of one connection. Filters above it are not remembered, and their messages go over
+/// Memory limit per connection. Filters beyond it are not stored, and their messages are sent on
 /// the control stream.
 const MAX_BYTES: usize = 4 * 1024 * 1024;
-/// What an entry takes besides its text, about.
-const ENTRY_BYTES: usize = 200;
+/// Approximate size of an entry, excluding the filter text.
+const ENTRY_OVERHEAD_BYTES: usize = 200;
 
 pub(super) struct Subscriptions {
-    /// By their patterns: a shared subscription and a plain one may have the same.
+    /// Entries by pattern. A shared and a non-shared subscription can have the same pattern.
     index: FilterIndex<Vec<Entry>>,
     by_filter: HashMap<TopicFilter, StreamKey>,
     by_stream: HashMap<StreamKey, HashSet<TopicFilter>>,
-    /// How many subscriptions there ever were.
-    count: u64,
+    /// Sequence number of the most recently added entry.
+    last_seq: u64,
     bytes: usize,
 }
 
 struct Entry {
     filter: TopicFilter,
     stream: StreamKey,
-    /// The earliest decides where a message goes that several want.
-    number: u64,
+    /// If several entries match a message, the one with the lowest sequence number gets it.
+    seq: u64,
 }
 
 impl Subscriptions {
@@ -36,28 +37,28 @@ impl Subscriptions {
             index: FilterIndex::new(hash_seed),
             by_filter: HashMap::new(),
             by_stream: HashMap::new(),
-            count: 0,
+            last_seq: 0,
             bytes: 0,
         }
     }
 
-    /// Returns whether it is remembered.
+    /// Assigns `filter` to `stream`. Returns false if the memory limit prevents storing it.
     pub(super) fn add(&mut self, filter: TopicFilter, stream: StreamKey) -> bool {
         self.remove(&filter);
-        let bytes = bytes_of(&filter);
+        let bytes = entry_size(&filter);
         if self.bytes + bytes > MAX_BYTES {
             return false;
         }
         self.bytes += bytes;
-        self.count += 1;
+        self.last_seq += 1;
         let entries = self.index.get_or_insert_with(filter.pattern(), Vec::new);
         entries.push(Entry {
             filter: filter.clone(),
             stream,
-            number: self.count,
+            seq: self.last_seq,
         });
-        let own = self.by_stream.entry(stream).or_default();
-        own.insert(filter.clone());
+        let filters = self.by_stream.entry(stream).or_default();
+        filters.insert(filter.clone());
         self.by_filter.insert(filter, stream);
         true
     }
@@ -66,25 +67,26 @@ impl Subscriptions {
         let Some(stream) = self.by_filter.get(filter).copied() else {
             return;
         };
-        if let Some(own) = self.by_stream.get_mut(&stream) {
-            own.remove(filter);
-            if own.is_empty() {
+        if let Some(filters) = self.by_stream.get_mut(&stream) {
+            filters.remove(filter);
+            if filters.is_empty() {
                 self.by_stream.remove(&stream);
             }
         }
-        self.forget(filter);
+        self.unindex(filter);
     }
 
-    /// All of a stream.
+    /// Removes all filters of a stream.
     pub(super) fn remove_stream(&mut self, stream: StreamKey) {
         for filter in self.by_stream.remove(&stream).unwrap_or_default() {
-            self.forget(&filter);
+            self.unindex(&filter);
         }
     }
 
-    fn forget(&mut self, filter: &TopicFilter) {
+    /// Removes a filter from everything except `by_stream`.
+    fn unindex(&mut self, filter: &TopicFilter) {
         self.by_filter.remove(filter);
-        self.bytes -= bytes_of(filter);
+        self.bytes -= entry_size(filter);
         let pattern = filter.pattern();
         if let Some(entries) = self.index.get_mut(pattern) {
             entries.retain(|entry| entry.filter != *filter);
@@ -94,41 +96,44 @@ impl Subscriptions {
         }
     }
 
-    /// Where a message goes.
-    pub(super) fn stream_of(&self, topic: &str) -> Option<StreamKey> {
-        let mut first = None;
+    /// The stream of the oldest subscription that matches `topic`.
+    pub(super) fn stream_for_topic(&self, topic: &str) -> Option<StreamKey> {
+        let mut oldest = None;
         self.index.for_each_match(topic, |entries| {
-            let earliest = entries.iter().map(|entry| (entry.number, entry.stream));
-            first = first.into_iter().chain(earliest).min();
+            let candidates = entries.iter().map(|entry| (entry.seq, entry.stream));
+            oldest = oldest.into_iter().chain(candidates).min();
         });
-        first.map(|(_, stream)| stream)
+        oldest.map(|(_, stream)| stream)
     }
 
     #[cfg(test)]
     pub(super) fn validate(&self) {
-        let bytes: usize = self.by_filter.keys().map(bytes_of).sum();
+        let bytes: usize = self.by_filter.keys().map(entry_size).sum();
         assert_eq!(bytes, self.bytes);
         for (filter, stream) in &self.by_filter {
-            let entries = self.index.get(filter.pattern()).expect("it is indexed");
-            let own = entries.iter().filter(|entry| entry.filter == *filter);
-            let own: Vec<_> = own.map(|entry| entry.stream).collect();
-            assert_eq!(own, [*stream]);
+            let entries = self
+                .index
+                .get(filter.pattern())
+                .expect("every filter is in the index");
+            let matching = entries.iter().filter(|entry| entry.filter == *filter);
+            let matching: Vec<_> = matching.map(|entry| entry.stream).collect();
+            assert_eq!(matching, [*stream]);
             assert!(self.by_stream[stream].contains(filter));
         }
-        let of_streams: usize = self.by_stream.values().map(HashSet::len).sum();
-        assert_eq!(of_streams, self.by_filter.len());
-        assert!(self.by_stream.values().all(|own| !own.is_empty()));
+        let filter_count: usize = self.by_stream.values().map(HashSet::len).sum();
+        assert_eq!(filter_count, self.by_filter.len());
+        assert!(self.by_stream.values().all(|filters| !filters.is_empty()));
     }
 
     #[cfg(test)]
-    pub(super) fn owners(&self) -> impl Iterator<Item = StreamKey> {
+    pub(super) fn streams(&self) -> impl Iterator<Item = StreamKey> {
         self.by_stream.keys().copied()
     }
 }
 
-/// Text twice: in the filter and in the index.
-fn bytes_of(filter: &TopicFilter) -> usize {
-    2 * filter.as_str().len() + ENTRY_BYTES
+/// Estimated memory use. The text is stored twice: in the filter and in the index.
+fn entry_size(filter: &TopicFilter) -> usize {
+    2 * filter.as_str().len() + ENTRY_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -140,45 +145,45 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_that_matches_decides() {
+    fn oldest_matching_subscription_wins() {
         let mut subscriptions = Subscriptions::new(1);
         let [one, two, three] = [1, 2, 3].map(StreamKey);
         assert!(subscriptions.add(filter("a/+"), one));
         assert!(subscriptions.add(filter("a/b"), two));
         assert!(subscriptions.add(filter("$share/g/a/#"), three));
-        assert_eq!(subscriptions.stream_of("a/b"), Some(one));
-        assert_eq!(subscriptions.stream_of("a/b/c"), Some(three));
-        assert_eq!(subscriptions.stream_of("b"), None);
-        // A filter that is subscribed again has moved, to the end.
+        assert_eq!(subscriptions.stream_for_topic("a/b"), Some(one));
+        assert_eq!(subscriptions.stream_for_topic("a/b/c"), Some(three));
+        assert_eq!(subscriptions.stream_for_topic("b"), None);
+        // Subscribing again moves the filter to the new stream and makes it the newest.
         assert!(subscriptions.add(filter("a/+"), three));
-        assert_eq!(subscriptions.stream_of("a/b"), Some(two));
+        assert_eq!(subscriptions.stream_for_topic("a/b"), Some(two));
         subscriptions.remove(&filter("a/b"));
         subscriptions.remove(&filter("a/b"));
-        assert_eq!(subscriptions.stream_of("a/b"), Some(three));
+        assert_eq!(subscriptions.stream_for_topic("a/b"), Some(three));
         subscriptions.remove_stream(three);
-        assert_eq!(subscriptions.stream_of("a/b"), None);
+        assert_eq!(subscriptions.stream_for_topic("a/b"), None);
         subscriptions.validate();
     }
 
     #[test]
-    fn a_filter_is_not_its_group() {
+    fn shared_and_plain_filters_are_independent() {
         let mut subscriptions = Subscriptions::new(1);
         subscriptions.add(filter("$share/g/a"), StreamKey(1));
         subscriptions.add(filter("a"), StreamKey(2));
         subscriptions.remove(&filter("$share/g/a"));
-        assert_eq!(subscriptions.stream_of("a"), Some(StreamKey(2)));
+        assert_eq!(subscriptions.stream_for_topic("a"), Some(StreamKey(2)));
         subscriptions.validate();
     }
 
     #[test]
-    fn there_is_an_end_to_what_is_remembered() {
+    fn stored_filters_are_bounded() {
         let mut subscriptions = Subscriptions::new(1);
         let long = "x".repeat(60_000);
-        let mut remembered = 0;
-        while subscriptions.add(filter(&format!("{remembered}/{long}")), StreamKey(1)) {
-            remembered += 1;
+        let mut stored = 0;
+        while subscriptions.add(filter(&format!("{stored}/{long}")), StreamKey(1)) {
+            stored += 1;
         }
-        assert!((30..40).contains(&remembered), "{remembered}");
+        assert!((30..40).contains(&stored), "{stored}");
         assert!(subscriptions.add(filter("a"), StreamKey(1)));
         subscriptions.validate();
     }

@@ -1,4 +1,5 @@
-//! From a client's streams to its reactor.
+//! The client-to-reactor half of a QUIC bridge: merges the client's streams into the reactor's
+//! socket, interleaving them only at MQTT packet boundaries.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -9,162 +10,177 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::oneshot;
 
-use super::boundary::Boundary;
+use super::boundary::BoundaryTracker;
 use super::bridge::{Bridge, Stage};
-use super::demux::Lane;
-use super::packet_head::{VERSION_BYTES, version};
+use super::demux::StreamRef;
+use super::packet_head::{VERSION_PREFIX_BYTES, connect_version};
 
-/// Of one read.
-const CHUNK_BYTES: usize = 64 * 1024;
-/// The beginning of a packet up to this may be gathered on all streams at once, a larger
-/// one on one stream at a time.
+/// Maximum size of one read from a stream.
+const READ_CHUNK_BYTES: usize = 64 * 1024;
+/// All streams may buffer a partial packet up to this size at once. Only one stream at a time may
+/// buffer more.
 const SMALL_PACKET_BYTES: usize = 16 * 1024;
-/// PINGRESP: what no client may send ends a connection with the words for that.
-const PROTOCOL_ERROR: [u8; 2] = [0xd0, 0];
+/// A PINGRESP, which no client may send. Injecting it makes the reactor disconnect the client with
+/// a protocol error.
+const ILLEGAL_PACKET: [u8; 2] = [0xd0, 0];
 
-/// The one way into the reactor; whoever holds it may write whole packets.
+/// The socket to the reactor. Streams share it behind a mutex, so that their packets are not mixed.
 pub(super) struct Uplink {
     socket: OwnedWriteHalf,
-    /// The reactor hears nothing more.
-    is_over: bool,
+    /// Nothing more may be written to the reactor.
+    is_closed: bool,
 }
 
-/// Nothing more can be said to the reactor.
+/// Error returned once the uplink accepts no more bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Over;
+pub(super) struct UplinkClosed;
 
 impl Uplink {
     pub(super) const fn new(socket: OwnedWriteHalf) -> Self {
         Self {
             socket,
-            is_over: false,
+            is_closed: false,
         }
     }
 
-    pub(super) async fn pass(&mut self, bytes: &[u8]) -> Result<(), Over> {
-        if self.is_over {
-            return Err(Over);
+    pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), UplinkClosed> {
+        if self.is_closed {
+            return Err(UplinkClosed);
         }
-        let passed = self.socket.write_all(bytes).await;
-        passed.map_err(|_: io::Error| self.close())
+        let result = self.socket.write_all(bytes).await;
+        result.map_err(|_: io::Error| self.close())
     }
 
-    /// Has the reactor send the client away for something that it cannot see itself.
-    pub(super) async fn complain(&mut self, why: &impl fmt::Display) -> Over {
-        tracing::debug!(%why, "the connection ends");
-        self.pass_malformed(&PROTOCOL_ERROR).await
+    /// Makes the reactor disconnect the client for a violation that only the bridge can detect.
+    pub(super) async fn inject_protocol_error(
+        &mut self,
+        reason: &impl fmt::Display,
+    ) -> UplinkClosed {
+        tracing::debug!(%reason, "closing QUIC connection after protocol violation");
+        self.write_malformed(&ILLEGAL_PACKET).await
     }
 
-    /// Passes on what the reactor refuses, and nothing after it.
-    pub(super) async fn pass_malformed(&mut self, bytes: &[u8]) -> Over {
-        let _ = self.pass(bytes).await;
+    /// Writes bytes that the reactor will reject, then closes the uplink.
+    pub(super) async fn write_malformed(&mut self, bytes: &[u8]) -> UplinkClosed {
+        let _ = self.write(bytes).await;
         self.close()
     }
 
-    /// For the reactor, the client has closed its side.
-    pub(super) async fn end(&mut self) {
-        self.is_over = true;
-        // It may be gone already.
+    /// Shuts down the write side, which the reactor sees as the client closing its side.
+    pub(super) async fn shutdown(&mut self) {
+        self.is_closed = true;
+        // The reactor may have closed the socket already.
         let _ = self.socket.shutdown().await;
     }
 
-    const fn close(&mut self) -> Over {
-        self.is_over = true;
-        Over
+    const fn close(&mut self) -> UplinkClosed {
+        self.is_closed = true;
+        UplinkClosed
     }
 }
 
-/// Passes the control stream on: as it comes while it is alone, and packet by packet
-/// when there are others.
-pub(super) async fn run_control(bridge: Arc<Bridge>, mut from: RecvStream) {
-    let passed = match pass_as_it_comes(&bridge, &mut from).await {
+/// Relays the control stream: unchanged while it is the only stream, then packet by packet.
+pub(super) async fn run_control(bridge: Arc<Bridge>, mut from_client: RecvStream) {
+    let result = match relay_raw(&bridge, &mut from_client).await {
         Ok(Some(rest)) => {
-            bridge.advance(Stage::Many);
-            // It goes when the connection does, so nothing ends it before.
-            let (_keep, never) = oneshot::channel();
-            pass_packets(&bridge, Lane::Control, &mut from, rest, never).await
+            bridge.advance_to(Stage::MultiStream);
+            // Keep the sender alive: the control stream is read until the connection ends.
+            let (_stop_guard, never_stop) = oneshot::channel();
+            relay_packets(
+                &bridge,
+                StreamRef::Control,
+                &mut from_client,
+                rest,
+                never_stop,
+            )
+            .await
         }
         Ok(None) => Ok(()),
-        Err(over) => Err(over),
+        Err(error) => Err(error),
     };
-    // After a complaint the reactor ends it, in its own words.
-    if passed.is_ok() {
-        bridge.uplink.lock().await.end().await;
+    // After an injected error, the reactor closes the connection itself, with its own DISCONNECT.
+    if result.is_ok() {
+        bridge.uplink.lock().await.shutdown().await;
     }
 }
 
-/// Returns what is left when packets have to be cut; none at the end of the stream.
-async fn pass_as_it_comes(bridge: &Bridge, from: &mut RecvStream) -> Result<Option<Bytes>, Over> {
-    let mut boundary = Boundary::default();
-    let mut opening = Vec::new();
+/// Relays bytes unchanged until the first packet boundary after a data stream opens. Returns the
+/// bytes read beyond it, or `None` if the stream ends first.
+async fn relay_raw(
+    bridge: &Bridge,
+    from_client: &mut RecvStream,
+) -> Result<Option<Bytes>, UplinkClosed> {
+    let mut boundary = BoundaryTracker::default();
+    let mut connect_prefix = Vec::new();
     let mut stage = bridge.stage.subscribe();
     loop {
-        if bridge.is_at(Stage::Switching) && boundary.is_between_packets() {
+        if bridge.has_reached(Stage::Switching) && boundary.is_between_packets() {
             return Ok(Some(Bytes::new()));
         }
         let chunk = tokio::select! {
-            chunk = from.read_chunk(CHUNK_BYTES, true) => chunk,
+            chunk = from_client.read_chunk(READ_CHUNK_BYTES, true) => chunk,
             _ = stage.changed() => continue,
         };
         let Ok(Some(chunk)) = chunk else {
             return Ok(None);
         };
         let bytes = chunk.bytes;
-        if bridge.version.get().is_none() && opening.len() < VERSION_BYTES {
-            let missing = VERSION_BYTES - opening.len();
-            opening.extend_from_slice(&bytes[..bytes.len().min(missing)]);
-            if let Some(version) = version(&opening) {
+        if bridge.version.get().is_none() && connect_prefix.len() < VERSION_PREFIX_BYTES {
+            let missing = VERSION_PREFIX_BYTES - connect_prefix.len();
+            connect_prefix.extend_from_slice(&bytes[..bytes.len().min(missing)]);
+            if let Some(version) = connect_version(&connect_prefix) {
                 let _ = bridge.version.set(version);
             }
         }
         let mut uplink = bridge.uplink.lock().await;
-        if bridge.is_at(Stage::Switching) {
-            let taken = boundary.take_one(&bytes);
-            uplink.pass(&bytes[..taken]).await?;
+        if bridge.has_reached(Stage::Switching) {
+            let consumed = boundary.advance_to_boundary(&bytes);
+            uplink.write(&bytes[..consumed]).await?;
             if boundary.is_between_packets() {
-                return Ok(Some(bytes.slice(taken..)));
+                return Ok(Some(bytes.slice(consumed..)));
             }
         } else {
-            boundary.take_all(&bytes);
-            uplink.pass(&bytes).await?;
+            boundary.advance(&bytes);
+            uplink.write(&bytes).await?;
         }
     }
 }
 
-/// Passes a stream on packet by packet, to its end or until `stop` is dropped.
-pub(super) async fn pass_packets(
+/// Relays a stream packet by packet, until it ends or the sender of `stop` is dropped.
+pub(super) async fn relay_packets(
     bridge: &Bridge,
-    lane: Lane,
-    from: &mut RecvStream,
-    mut fresh: Bytes,
+    source: StreamRef,
+    from_client: &mut RecvStream,
+    mut input: Bytes,
     mut stop: oneshot::Receiver<()>,
-) -> Result<(), Over> {
-    let mut begun = BytesMut::new();
-    let mut turn = None;
+) -> Result<(), UplinkClosed> {
+    let mut partial = BytesMut::new();
+    let mut large_permit = None;
     loop {
-        if begun.is_empty() {
-            let whole = bridge.pass_packets(lane, &fresh).await?;
-            begun.extend_from_slice(&fresh[whole..]);
+        if partial.is_empty() {
+            let consumed = bridge.forward_packets(source, &input).await?;
+            partial.extend_from_slice(&input[consumed..]);
         } else {
-            begun.extend_from_slice(&fresh);
-            let whole = bridge.pass_packets(lane, &begun).await?;
-            // So much memory is not kept for the beginning of the next one.
-            if whole > 0 {
-                begun = BytesMut::from(&begun[whole..]);
+            partial.extend_from_slice(&input);
+            let consumed = bridge.forward_packets(source, &partial).await?;
+            // Copy the remainder, so that a large buffer is not kept for the start of the next
+            // packet.
+            if consumed > 0 {
+                partial = BytesMut::from(&partial[consumed..]);
             }
         }
-        if begun.len() <= SMALL_PACKET_BYTES {
-            turn = None;
-        } else if turn.is_none() {
-            turn = bridge.large.acquire().await.ok();
+        if partial.len() <= SMALL_PACKET_BYTES {
+            large_permit = None;
+        } else if large_permit.is_none() {
+            large_permit = bridge.large_packet_permit.acquire().await.ok();
         }
         let chunk = tokio::select! {
             _ = &mut stop => return Ok(()),
-            chunk = from.read_chunk(CHUNK_BYTES, true) => chunk,
+            chunk = from_client.read_chunk(READ_CHUNK_BYTES, true) => chunk,
         };
         let Ok(Some(chunk)) = chunk else {
             return Ok(());
         };
-        fresh = chunk.bytes;
+        input = chunk.bytes;
     }
 }

@@ -1,48 +1,50 @@
-//! The one clock of a broker's reactors.
+//! The monotonic and wall clock shared by all reactors of a broker.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_model::ids::Timestamp;
-use quorate_mqtt::moment::MonotonicTime;
-// The machine's, unless a simulator has its own.
+use quorate_mqtt::time::MonotonicTime;
+// Tokio's `Instant` follows the system clock, or virtual time in the simulator.
 use tokio::time::Instant;
 
-/// Moments count from its making, so they are the same on all reactors.
+/// Monotonic time counts from the clock's creation, so it is comparable across reactors.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    started: Instant,
-    wall: fn() -> Timestamp,
+    started_at: Instant,
+    wall_clock: fn() -> Timestamp,
 }
 
 impl Clock {
     pub(crate) fn start() -> Self {
-        Self::with_wall(system_time)
+        Self::with_wall_clock(system_time)
     }
 
-    pub(crate) fn with_wall(wall: fn() -> Timestamp) -> Self {
+    pub(crate) fn with_wall_clock(wall_clock: fn() -> Timestamp) -> Self {
         Self {
-            started: Instant::now(),
-            wall,
+            started_at: Instant::now(),
+            wall_clock,
         }
     }
 
     pub(crate) fn now(&self) -> MonotonicTime {
-        self.moment_of(Instant::now())
+        self.monotonic_at(Instant::now())
     }
 
-    pub(crate) fn moment_of(&self, at: Instant) -> MonotonicTime {
-        let millis = at.saturating_duration_since(self.started).as_millis();
+    pub(crate) fn monotonic_at(&self, instant: Instant) -> MonotonicTime {
+        let millis = instant
+            .saturating_duration_since(self.started_at)
+            .as_millis();
         MonotonicTime::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
     }
 
-    /// The wall clock, for what outlives the process.
+    /// Wall-clock time, for timestamps that outlive the process.
     pub(crate) fn wall_now(&self) -> Timestamp {
-        (self.wall)()
+        (self.wall_clock)()
     }
 }
 
 fn system_time() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    let millis = since.map_or(0, |since| since.as_millis());
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    let millis = since_epoch.map_or(0, |since_epoch| since_epoch.as_millis());
     Timestamp::new(u64::try_from(millis).unwrap_or(u64::MAX))
 }

@@ -1,54 +1,70 @@
-//! One thread, its connections and their sessions.
+//! The reactor: a broker thread whose event loop serves its own MQTT connections and sessions.
+//!
+//! One iteration of the loop is a *turn*. A turn handles all input before it writes, so that socket
+//! writes and cluster proposals are batched:
 //!
 //! ```text
-//! poll --> read, decode, session, route --> outputs --> write
-//!   ^      all input of a turn first            then all output, gathered
-//!   |                                             |
-//!   `----- mail, deadlines, decisions <-----------'  proposals of the turn, as one
+//! poll --> read, decode, session, route --> output buffers --> propose, forward, write
+//!   ^      mailbox events, timers                                        |
+//!   `--------------------------------------------------------------------'
 //! ```
 //!
-//! A session never leaves its reactor, so nothing here is shared but the router, the
-//! mailboxes and what is wanted of the cluster.
+//! A session never leaves its reactor. Reactors interact only through their mailboxes and `Shared`,
+//! which holds the router, the proposal queue, the peer links and the message log.
+//!
+//! `impl Reactor` is split by subject:
+//!
+//! - Event loop: `events`, `poll_timeout`, `proposal_results`, `session_output`.
+//! - Socket I/O: `accept`, `migrate`, `read`, `write`, `layered_io`, `partial_packets`,
+//!   `packet_backlog`, `close`.
+//! - CONNECT: `connect`, `authenticate`, `reauthenticate`, `refuse`, `bans`.
+//! - PUBLISH: `publish`, `dispatch` (to other reactors), `forward` and `receive` (to and from
+//!   peers), `pending_acks`, `wills`.
+//! - Subscriptions: `subscribe`, `unsubscribe`, `pending_subscriptions`.
+//! - Retained messages: `retained_replay`, `retained_quota`, `late_subscribers`.
+//! - Persistent sessions: `session_claim`, `log_append`, `log_read`, `resume`, `checkpoint`,
+//!   `shared_groups`.
+//! - Cluster and admin API: `resync`, `describe`.
 
-mod accepting;
-mod announcing;
-mod authenticating;
-mod backlog;
-mod banning;
+mod accept;
+mod authenticate;
+mod bans;
+mod checkpoint;
 mod clock;
-mod coming_back;
-mod connecting;
-mod deciding;
-mod describing;
-mod ending;
-mod entering;
-mod forwarding;
-mod handing_over;
-mod holding;
-mod latecomers;
-mod layered;
-mod log_noting;
-mod log_reading;
-mod log_writing;
-mod mail;
-mod moving;
-mod nowhere;
-mod packets;
-mod pending;
-mod publishing;
-mod reading;
-mod reauthenticating;
-mod receiving;
-mod refusing;
-mod replaying;
-mod retaining;
-mod sharing;
-mod subscribing;
-mod unaccepted;
-mod unsubscribing;
-mod waiting;
+mod close;
+mod connect;
+mod describe;
+mod dispatch;
+mod events;
+mod forward;
+mod late_subscribers;
+mod layered_io;
+mod log_append;
+mod log_read;
+mod migrate;
+mod null_outbox;
+mod packet_backlog;
+mod partial_packets;
+mod pending_acks;
+mod pending_subscriptions;
+mod poll_timeout;
+mod proposal_results;
+mod publish;
+mod read;
+mod reauthenticate;
+mod receive;
+mod refuse;
+mod resume;
+mod resync;
+mod retained_quota;
+mod retained_replay;
+mod session_claim;
+mod session_output;
+mod shared_groups;
+mod subscribe;
+mod unsubscribe;
 mod wills;
-mod writing;
+mod write;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -58,27 +74,27 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-pub(crate) use accepting::ListenerSocket;
-use announcing::ResyncItem;
+pub(crate) use accept::ListenerSocket;
 pub(crate) use clock::Clock;
-use forwarding::Forwarding;
-use handing_over::Outgoing;
-use log_reading::LogReader;
-pub(crate) use log_reading::{Logged, Stamp};
-pub(crate) use log_writing::AppendSlot;
+use dispatch::DispatchBuffers;
+use forward::Forwarding;
+pub(crate) use log_append::AppendSlot;
+use log_read::LogState;
+pub(crate) use log_read::{LogStamp, LoggedMessage};
 use mio::{Events, Poll, Token};
-use nowhere::NullOutbox;
-use pending::{PendingSubscribes, PendingUnsubscribe, RepeatedRequests};
+use null_outbox::NullOutbox;
+use pending_acks::PendingAcks;
+use pending_subscriptions::{PendingSubscribes, PendingUnsubscribe, RepeatedRequests};
 use quorate_model::ids::Epoch;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::session::{Context, Input, Output as SessionOutput};
-use replaying::TOPICS_A_TURN;
-use sharing::GroupConsumers;
-use unaccepted::PendingAcks;
-pub(crate) use unsubscribing::Unsubscription;
+use quorate_mqtt::time::MonotonicTime;
+use resync::ResyncItem;
+use retained_replay::MAX_SCANNED_TOPICS_PER_TURN;
+use shared_groups::GroupConsumers;
+pub(crate) use unsubscribe::Unsubscription;
 use wills::DeferredRelease;
 pub(crate) use wills::DueWill;
 
@@ -87,98 +103,106 @@ use crate::connection::{
 };
 use crate::deadlines::Deadlines;
 use crate::metrics::LocalCounters;
-use crate::neighbours::ACT;
-use crate::places::Slab;
+use crate::partial_packets::{PRE_CONNECT_LIMIT_BYTES, PartialPacketBudget};
+use crate::peers::NOTICE_TIMEOUT;
 use crate::proposals::Continuation;
-use crate::routing::{Routed, Router, RouterCache};
-use crate::seat::{ReactorNumber, SessionAddr};
+use crate::routing::{Recipients, Router, RouterCache};
+use crate::session_addr::{ReactorNumber, SessionAddr};
 use crate::session_table::{SessionKey, SessionTable};
 use crate::shared::Shared;
-use crate::unfinished::{GUESTS_LIMIT_BYTES, PartialPacketBudget};
+use crate::slab::Slab;
 
+/// Poll token of the mailbox's waker.
 pub(crate) const WAKER: Token = Token(usize::MAX);
-/// Listeners have the tokens below it, connections those from it on.
-const FIRST_CONNECTION: usize = 1 << 16;
-const EVENTS: usize = 1024;
-/// How often it is looked, before anything is written, whether more has come meanwhile:
-/// what comes together goes out together.
-const GATHER_ROUNDS: usize = 2;
-/// What one connection may be read of in one turn.
-const READ_BYTES: usize = 64 * 1024;
-/// An output that has grown to this is written before the turn ends.
-const HEAVY_OUTPUT_BYTES: usize = 64 * 1024;
+/// Poll tokens below this value identify listeners; the rest identify connections.
+const FIRST_CONNECTION_TOKEN: usize = 1 << 16;
+const MAX_EVENTS_PER_POLL: usize = 1024;
+/// Non-blocking polls made before writing, so that input arriving meanwhile shares the writes.
+const EXTRA_POLLS_PER_TURN: usize = 2;
+/// Size of the read buffer, which limits a single read from one connection.
+const READ_BUFFER_BYTES: usize = 64 * 1024;
+/// An output buffer of this size is written without waiting for the end of the turn.
+const EARLY_FLUSH_BYTES: usize = 64 * 1024;
 
+/// The state of one broker thread.
 pub(crate) struct Reactor {
     number: ReactorNumber,
     poll: Poll,
     shared: Arc<Shared>,
     listeners: Vec<ListenerSocket>,
     connections: Slab<Connection>,
-    /// How many connections there ever were.
-    tenants: u32,
-    /// How many CONNECT packets it has taken.
-    entrants: u64,
-    /// Which reactor got the last of those that are spread.
-    last_sent_to: usize,
-    /// What is held of packets that have not come to their end, for those who are not
-    /// in yet, and for the others.
-    unfinished_guests: PartialPacketBudget,
-    unfinished_clients: PartialPacketBudget,
+    /// Generation of the next `ConnectionKey`, which distinguishes reuses of a slab slot.
+    next_generation: u32,
+    /// CONNECT packets received so far; orders competing connections of one client.
+    connect_count: u64,
+    /// Round-robin position for spreading handshakes over the reactors.
+    last_assigned_reactor: usize,
+    /// Memory used by partial packets of clients that have not completed CONNECT.
+    pre_connect_budget: PartialPacketBudget,
+    /// Memory used by partial packets of connected clients.
+    connected_budget: PartialPacketBudget,
     sessions: SessionTable,
     router_cache: RouterCache,
     deadlines: Deadlines,
-    subscribes: PendingSubscribes,
-    unsubscribes: Slab<PendingUnsubscribe>,
+    pending_subscribes: PendingSubscribes,
+    pending_unsubscribes: Slab<PendingUnsubscribe>,
     repeated_requests: RepeatedRequests,
-    outgoing: Outgoing,
-    /// What goes to other nodes, and who waits until they have it.
+    /// Messages buffered for other reactors.
+    outgoing: DispatchBuffers,
+    /// Messages buffered for peers, and the publishers paused by congested peers.
     forwarding: Forwarding,
-    unaccepted: PendingAcks,
-    log: LogReader,
+    pending_acks: PendingAcks,
+    log: LogState,
     groups: GroupConsumers,
-    /// Clients that other nodes have taken, lately.
-    overtaken: VecDeque<(ClientId, Epoch)>,
-    unannounced: Vec<ResyncItem>,
-    belated: Vec<DeferredRelease>,
-    /// Others may have the clients of this node: nothing is acknowledged.
+    /// Clients recently claimed by other nodes, with the epoch of each claim.
+    recent_takeovers: VecDeque<(ClientId, Epoch)>,
+    /// Commands to propose again when the resync retry timer fires.
+    resync_retries: Vec<ResyncItem>,
+    /// Wills and claim releases that wait for their client's new epoch.
+    deferred_releases: Vec<DeferredRelease>,
+    /// This node's lease may have expired, so other nodes may own its clients. No publish is
+    /// acknowledged while this is set.
     is_fenced: bool,
-    tally: LocalCounters,
+    counters: LocalCounters,
+    /// The time of the latest poll.
     now: MonotonicTime,
-    /// Those that have something to be written.
+    /// Connections with output to write.
     dirty: Vec<ConnectionKey>,
-    has_heavy_output: bool,
-    /// Those whose socket may hold more.
-    ready: Vec<ConnectionKey>,
-    /// Those that are not read because too much is undecided, or on its way to others.
-    held: Vec<ConnectionKey>,
+    /// Some output buffer has reached `EARLY_FLUSH_BYTES`.
+    needs_early_flush: bool,
+    /// Connections whose socket may hold unread data; read again after the next poll.
+    readable: Vec<ConnectionKey>,
+    /// Connections paused because the proposal queue or another reactor's mailbox is full.
+    paused: Vec<ConnectionKey>,
     /// Connections whose queued packets may be able to proceed.
     woken_backlogs: Vec<ConnectionKey>,
     backlog_budget: BacklogBudget,
-    /// Something was asked of the cluster since this was last looked at.
-    has_asked: Cell<bool>,
-    /// Those whose place is on another reactor.
-    departing: Vec<(ConnectionKey, ReactorNumber)>,
-    /// Those who wait for retained messages, and for time to look for them.
-    replaying: VecDeque<(SessionKey, SessionNumber)>,
-    /// The same, by the number of the [`Arrivals`](crate::arrivals::Arrivals) that they wait for.
-    awaiting: BTreeMap<u64, Vec<(SessionKey, SessionNumber)>>,
-    /// How many retained messages may still be looked at in this turn.
-    topics_left: usize,
-    /// Those that have lost a message because they were too slow.
+    /// Set by `propose`; reveals whether handling a packet queued a command.
+    has_proposed: Cell<bool>,
+    /// Connections to move to their client's reactor at the end of the turn.
+    migrating: Vec<(ConnectionKey, ReactorNumber)>,
+    /// Sessions whose retained-message replay waits for scan budget.
+    scheduled_replays: VecDeque<(SessionKey, SessionNumber)>,
+    /// Sessions whose replay waits for a retained message to appear in the cluster view, keyed by
+    /// that message's sequence number in [`PendingRetained`](crate::pending_retained::PendingRetained).
+    blocked_replays: BTreeMap<u64, Vec<(SessionKey, SessionNumber)>>,
+    /// Number of retained topics that may still be scanned in this turn.
+    retained_scan_budget: usize,
+    /// Sessions that dropped a QoS 1 or 2 message because their queue was full.
     overflowed: Vec<(SessionKey, SessionNumber)>,
     scratch: Scratch,
     is_draining: bool,
-    /// Since when its clients are sent away.
-    drained: MonotonicTime,
+    /// When this reactor began to disconnect its clients for shutdown.
+    drain_started_at: MonotonicTime,
 }
 
-/// Memory that is used again and again.
+/// Buffers reused across turns to avoid allocation.
 #[derive(Default)]
 struct Scratch {
     input: Vec<u8>,
-    /// What TLS has opened of the input.
-    plain: Vec<u8>,
-    routed: Routed,
+    /// Input after TLS decryption.
+    plaintext: Vec<u8>,
+    routed: Recipients,
     properties: Vec<u8>,
     outputs: OutputPool,
 }
@@ -194,54 +218,54 @@ impl Reactor {
             number,
             poll,
             router_cache: Router::new_cache(),
-            outgoing: Outgoing::new(shared.mailboxes.len()),
+            outgoing: DispatchBuffers::new(shared.mailboxes.len()),
             forwarding: Forwarding::new(),
-            unaccepted: PendingAcks::default(),
-            log: LogReader::default(),
+            pending_acks: PendingAcks::default(),
+            log: LogState::default(),
             groups: GroupConsumers::default(),
-            overtaken: VecDeque::new(),
-            unannounced: Vec::new(),
-            belated: Vec::new(),
+            recent_takeovers: VecDeque::new(),
+            resync_retries: Vec::new(),
+            deferred_releases: Vec::new(),
             is_fenced: false,
             now: shared.clock.now(),
             sessions: SessionTable::new(shared.config.hash_seed),
-            unfinished_guests: PartialPacketBudget::new(
-                GUESTS_LIMIT_BYTES,
-                Arc::clone(&shared.guest_bytes),
+            pre_connect_budget: PartialPacketBudget::new(
+                PRE_CONNECT_LIMIT_BYTES,
+                Arc::clone(&shared.pre_connect_partial_bytes),
             ),
-            unfinished_clients: PartialPacketBudget::new(
+            connected_budget: PartialPacketBudget::new(
                 shared.config.max_partial_packet_bytes,
-                Arc::clone(&shared.client_bytes),
+                Arc::clone(&shared.connected_partial_bytes),
             ),
             shared,
             listeners,
             connections: Slab::new(),
-            tenants: 0,
-            entrants: 0,
-            last_sent_to: 0,
+            next_generation: 0,
+            connect_count: 0,
+            last_assigned_reactor: 0,
             deadlines: Deadlines::default(),
-            subscribes: PendingSubscribes::new(),
-            unsubscribes: Slab::new(),
+            pending_subscribes: PendingSubscribes::new(),
+            pending_unsubscribes: Slab::new(),
             repeated_requests: RepeatedRequests::default(),
-            tally: LocalCounters::default(),
+            counters: LocalCounters::default(),
             dirty: Vec::new(),
-            has_heavy_output: false,
-            ready: Vec::new(),
-            held: Vec::new(),
+            needs_early_flush: false,
+            readable: Vec::new(),
+            paused: Vec::new(),
             woken_backlogs: Vec::new(),
             backlog_budget: BacklogBudget::default(),
-            has_asked: Cell::new(false),
-            departing: Vec::new(),
-            replaying: VecDeque::new(),
-            awaiting: BTreeMap::new(),
-            topics_left: 0,
+            has_proposed: Cell::new(false),
+            migrating: Vec::new(),
+            scheduled_replays: VecDeque::new(),
+            blocked_replays: BTreeMap::new(),
+            retained_scan_budget: 0,
             overflowed: Vec::new(),
             scratch: Scratch {
-                input: vec![0; READ_BYTES],
+                input: vec![0; READ_BUFFER_BYTES],
                 ..Scratch::default()
             },
             is_draining: false,
-            drained: MonotonicTime::NEVER,
+            drain_started_at: MonotonicTime::NEVER,
         };
         reactor.register_listeners()?;
         Ok(reactor)
@@ -253,55 +277,55 @@ impl Reactor {
             .spawn(move || self.run())
     }
 
-    /// Serves until it is drained.
+    /// Runs turns until the reactor has drained.
     fn run(mut self) -> io::Result<()> {
-        let mut events = Events::with_capacity(EVENTS);
-        while !self.is_over() {
+        let mut events = Events::with_capacity(MAX_EVENTS_PER_POLL);
+        while !self.is_finished() {
             let was_draining = self.is_draining;
-            self.turn(&mut events, self.patience())?;
+            self.turn(&mut events, self.poll_timeout())?;
             if self.is_draining && !was_draining {
-                self.shared.drained.fetch_add(1, Ordering::SeqCst);
-                self.drained = self.now;
+                self.shared.drained_reactors.fetch_add(1, Ordering::SeqCst);
+                self.drain_started_at = self.now;
             }
         }
         self.shared.metrics.reactors.fetch_sub(1, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Waits that long for something to come, and does all that follows from it.
+    /// Runs one turn: waits up to `timeout` for events, handles them and writes the output.
     pub(crate) fn turn(
         &mut self,
         events: &mut Events,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> io::Result<()> {
-        self.poll(events, patience)?;
-        self.topics_left = TOPICS_A_TURN;
-        self.take_events(events);
-        for _ in 0..GATHER_ROUNDS {
+        self.poll(events, timeout)?;
+        self.retained_scan_budget = MAX_SCANNED_TOPICS_PER_TURN;
+        self.handle_events(events);
+        for _ in 0..EXTRA_POLLS_PER_TURN {
             self.poll(events, Some(Duration::ZERO))?;
             if events.is_empty() {
                 break;
             }
-            self.take_events(events);
+            self.handle_events(events);
         }
-        self.on_deadlines();
+        self.run_expired_timers();
         self.continue_scheduled_replays();
         self.drain_woken_backlogs();
-        self.end_overflowed();
-        self.note_urgent();
+        self.disconnect_overflowed();
+        self.run_urgent_checkpoints();
         self.shared.propose();
         self.shared.write_log();
-        self.hand_over();
-        self.send_gathered();
-        self.write_dirty();
-        // Connections that were lost meanwhile had something to ask for.
+        self.flush_dispatches();
+        self.send_peer_batches();
+        self.flush_outputs();
+        // Writing may have closed connections, which can queue more commands and messages.
         self.shared.propose();
         self.shared.write_log();
-        self.hand_over();
-        self.send_gathered();
+        self.flush_dispatches();
+        self.send_peer_batches();
         self.start_catch_up_reads();
-        self.let_depart();
-        self.tally.add_to(&self.shared.metrics);
+        self.migrate_connections();
+        self.counters.flush_to(&self.shared.metrics);
         Ok(())
     }
 
@@ -315,35 +339,36 @@ impl Reactor {
         }
     }
 
-    fn take_events(&mut self, events: &Events) {
-        let last = std::mem::replace(&mut self.now, self.shared.clock.now());
-        if !self.is_fenced && !self.shared.serves_at(self.now) {
-            self.on_fenced(true);
+    fn handle_events(&mut self, events: &Events) {
+        let previous_poll = std::mem::replace(&mut self.now, self.shared.clock.now());
+        if !self.is_fenced && !self.shared.has_lease_at(self.now) {
+            self.set_fenced(true);
         }
-        if last.plus_millis(ACT.as_millis() as u64) <= self.now {
-            // Nobody has waited any longer for what is there: clients may be elsewhere by now.
-            self.on_mail();
+        if previous_poll.plus_millis(NOTICE_TIMEOUT.as_millis() as u64) <= self.now {
+            // The thread stalled for longer than the node waits for reactors to process a takeover.
+            // Clients may be on other nodes by now, so handle the mailbox before any socket.
+            self.drain_mailbox();
         }
         for event in events {
-            self.on_event(event);
+            self.on_io_event(event);
         }
-        for key in std::mem::take(&mut self.ready) {
+        for key in std::mem::take(&mut self.readable) {
             self.read(key);
         }
     }
 
-    fn on_event(&mut self, event: &mio::event::Event) {
+    fn on_io_event(&mut self, event: &mio::event::Event) {
         match event.token() {
-            WAKER => self.on_mail(),
-            Token(listener) if listener < FIRST_CONNECTION => self.accept(listener),
+            WAKER => self.drain_mailbox(),
+            Token(listener) if listener < FIRST_CONNECTION_TOKEN => self.accept(listener),
             token => {
-                let key = key_of(token);
+                let key = key_for_token(token);
                 let Some(connection) = self.connection(key) else {
                     return;
                 };
                 connection.is_half_closed |= event.is_read_closed();
-                if connection.is_held && (event.is_error() || event.is_write_closed()) {
-                    // Nobody reads it, and would see that.
+                if connection.is_paused && (event.is_error() || event.is_write_closed()) {
+                    // A paused connection is not read, so no read would report the error.
                     return self.on_socket_error(key);
                 }
                 if event.is_writable() {
@@ -356,45 +381,49 @@ impl Reactor {
         }
     }
 
-    fn ask(&self, command: Command, purpose: Continuation) {
-        self.has_asked.set(true);
-        self.shared.proposals.add(command, self.number, purpose);
+    /// Queues a command for the cluster. Its reply is handled according to `continuation`.
+    fn propose(&self, command: Command, continuation: Continuation) {
+        self.has_proposed.set(true);
+        self.shared
+            .proposals
+            .add(command, self.number, continuation);
     }
 
-    const fn seat(&self, session: SessionKey) -> SessionAddr {
+    const fn session_addr(&self, session: SessionKey) -> SessionAddr {
         SessionAddr {
             reactor: self.number,
             session,
         }
     }
 
+    /// Returns `None` if the connection has closed, even if its slot has been reused.
     fn connection(&mut self, key: ConnectionKey) -> Option<&mut Connection> {
-        let connection = self.connections.get_mut(key.place)?;
+        let connection = self.connections.get_mut(key.slot)?;
         (connection.key == key).then_some(connection)
     }
 
-    /// Gives the session an input, with the way to its client if it has a connection.
+    /// Feeds an input to a session. Packets that the session sends go to its connection, if it has
+    /// one. The caller must act on the returned output, normally through `on_session_output`.
     #[inline]
-    fn handle<'a>(&mut self, key: SessionKey, input: Input<'a>) -> SessionOutput<'a> {
+    fn drive_session<'a>(&mut self, key: SessionKey, input: Input<'a>) -> SessionOutput<'a> {
         let entry = &mut self.sessions[key];
         let context = Context {
             now: self.now,
             limits: &self.shared.config.limits,
         };
         let connection = entry.connection;
-        let Some(connection) = connection.and_then(|key| self.connections.get_mut(key.place))
-        else {
+        let Some(connection) = connection.and_then(|key| self.connections.get_mut(key.slot)) else {
             return entry.session.handle(context, input, &mut NullOutbox);
         };
         let mut outbox = ConnectionOutbox {
-            version: entry.session.terms().version,
-            max_packet_bytes: entry.session.terms().max_packet_bytes,
+            version: entry.session.negotiated().version,
+            max_packet_bytes: entry.session.negotiated().max_packet_bytes,
             output: &mut connection.output,
             pool: &mut self.scratch.outputs,
         };
         let output = entry.session.handle(context, input, &mut outbox);
-        if let Some(pending) = &connection.output {
-            self.has_heavy_output |= pending.pending() >= HEAVY_OUTPUT_BYTES;
+        if let Some(buffer) = &connection.output {
+            self.needs_early_flush |= buffer.pending_bytes() >= EARLY_FLUSH_BYTES;
             if !connection.is_dirty {
                 connection.is_dirty = true;
                 self.dirty.push(connection.key);
@@ -403,6 +432,7 @@ impl Reactor {
         output
     }
 
+    /// Schedules the connection for writing in this turn.
     fn mark_dirty(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connection(key) else {
             return;
@@ -414,13 +444,13 @@ impl Reactor {
     }
 }
 
-const fn token_of(key: ConnectionKey) -> Token {
-    Token((key.tenant as usize) << 32 | (key.place as usize + FIRST_CONNECTION))
+const fn token_for_key(key: ConnectionKey) -> Token {
+    Token((key.generation as usize) << 32 | (key.slot as usize + FIRST_CONNECTION_TOKEN))
 }
 
-const fn key_of(token: Token) -> ConnectionKey {
+const fn key_for_token(token: Token) -> ConnectionKey {
     ConnectionKey {
-        place: ((token.0 & 0xffff_ffff) - FIRST_CONNECTION) as u32,
-        tenant: (token.0 >> 32) as u32,
+        slot: ((token.0 & 0xffff_ffff) - FIRST_CONNECTION_TOKEN) as u32,
+        generation: (token.0 >> 32) as u32,
     }
 }

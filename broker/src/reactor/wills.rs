@@ -1,160 +1,171 @@
-//! Wills that are due. The cluster keeps them too, for the case that this node dies, and
-//! grants each to one node: whoever gets it publishes it, and nobody else does.
+//! Publishes will messages. Wills are also stored in the cluster state, in case their node fails.
+//!
+//! A node must remove a will with `TakeWill`, or receive it with a claim, before publishing it. The
+//! cluster grants each will to one node, so it is not published twice.
 
 use std::sync::Arc;
 
 use quorate_model::ids::Epoch;
 use quorate_model::mutant::Mutant;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::will::Will as KeptWill;
+use quorate_model::session::will::Will as StoredWill;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::message::{Message, MessageRef, SessionNumber};
 use quorate_mqtt::session::Will;
 
 use super::Reactor;
-use super::announcing::ResyncItem;
+use super::resync::ResyncItem;
 use crate::proposals::Continuation;
 use crate::session_table::{SessionEntry, SessionKey};
 
-/// A will, as the cluster knows it.
+/// A will that is due, identified as in the cluster state.
 #[derive(Debug)]
 pub(crate) struct DueWill {
     pub(crate) client: ClientId,
-    /// Of the claim that it came with.
+    /// Epoch of the claim that stored the will.
     pub(crate) epoch: Epoch,
     pub(crate) message: Arc<Message>,
 }
 
-/// What became due while its client was being claimed again: the cluster knows it under an
-/// epoch that this node does not know yet.
+/// A will to publish or a claim to release. It is deferred while the client is being reclaimed,
+/// because the commands need the new epoch.
 #[derive(Debug)]
 pub(super) struct DeferredRelease {
-    session: SessionNumber,
+    session_number: SessionNumber,
     client: ClientId,
     will: Option<Arc<Message>>,
-    /// Set if the claim is to be released too: the proposal cost of doing so.
+    /// Set if the claim must be released too: the proposal cost of doing so.
     release_cost: Option<usize>,
 }
 
 impl Reactor {
-    /// Of a session that goes on.
-    pub(super) fn on_will(&mut self, session: SessionKey, message: Arc<Message>) {
+    /// Handles a will that became due while its session continues to exist.
+    pub(super) fn on_will_due(&mut self, session: SessionKey, message: Arc<Message>) {
         let entry = &mut self.sessions[session];
-        if std::mem::take(&mut entry.has_kept_will) {
-            let left = DeferredRelease {
-                session: entry.session.number(),
+        if std::mem::take(&mut entry.has_stored_will) {
+            let deferred = DeferredRelease {
+                session_number: entry.session.number(),
                 client: entry.session.client_id().clone(),
                 will: Some(message),
                 release_cost: None,
             };
-            let epoch = entry.settled_epoch();
-            self.settle_will(left, epoch);
+            let epoch = entry.stable_epoch();
+            self.release_or_defer(deferred, epoch);
         }
     }
 
-    /// If its client has said goodbye, there is none any more.
-    pub(super) fn drop_void_will(&mut self, session: SessionKey) {
+    /// Removes the stored will if the session no longer has one, as after a normal DISCONNECT.
+    pub(super) fn drop_cancelled_will(&mut self, session: SessionKey) {
         let entry = &self.sessions[session];
-        if !entry.is_reclaimed && entry.has_kept_will && entry.session.will().is_none() {
-            self.drop_will(session);
+        if !entry.is_reclaiming && entry.has_stored_will && entry.session.will().is_none() {
+            self.drop_stored_will(session);
         }
     }
 
-    /// Nobody publishes it any more.
-    pub(super) fn drop_will(&mut self, session: SessionKey) {
+    /// Removes the will from the cluster state without publishing it.
+    pub(super) fn drop_stored_will(&mut self, session: SessionKey) {
         let entry = &mut self.sessions[session];
-        entry.has_kept_will = false;
-        let take = Command::TakeWill {
+        entry.has_stored_will = false;
+        let take_will = Command::TakeWill {
             client: entry.session.client_id().clone(),
             epoch: entry.epoch,
         };
-        self.ask(take, Continuation::Nothing);
+        self.propose(take_will, Continuation::Nothing);
     }
 
-    /// Gives up what the cluster has of a session that is over.
-    pub(super) fn leave_cluster(
+    /// Releases the claim of an ended session, and requests its will if one is due.
+    pub(super) fn release_claim(
         &mut self,
         entry: &SessionEntry,
         will: Option<Arc<Message>>,
         release_cost: usize,
     ) {
-        let will = will.filter(|_| entry.has_kept_will);
+        let will = will.filter(|_| entry.has_stored_will);
         if self.is_draining && will.is_some() {
-            // Nobody would be here any more to publish it. When the cluster knows that this
-            // node has gone, another one does.
+            // This node may stop before it could publish the will. Leave it for another node to
+            // publish once this one is marked down.
             return;
         }
-        let left = DeferredRelease {
-            session: entry.session.number(),
+        let deferred = DeferredRelease {
+            session_number: entry.session.number(),
             client: entry.session.client_id().clone(),
             will,
             release_cost: Some(release_cost),
         };
-        self.settle_will(left, entry.settled_epoch());
+        self.release_or_defer(deferred, entry.stable_epoch());
     }
 
-    /// Later, if it is not known under which epoch.
-    fn settle_will(&mut self, left: DeferredRelease, epoch: Option<Epoch>) {
+    /// Proposes the will and release commands, or defers them if `epoch` is not known yet.
+    fn release_or_defer(&mut self, deferred: DeferredRelease, epoch: Option<Epoch>) {
         let Some(epoch) = epoch else {
-            return self.belated.push(left);
+            return self.deferred_releases.push(deferred);
         };
-        let client = left.client;
-        if let Some(message) = left.will {
+        let client = deferred.client;
+        if let Some(message) = deferred.will {
             let client = client.clone();
-            self.ask_for_will(DueWill {
+            self.request_will(DueWill {
                 client,
                 epoch,
                 message,
             });
         }
-        if let Some(cost) = left.release_cost {
+        if let Some(cost) = deferred.release_cost {
             let release = Command::Release { client, epoch };
-            self.has_asked.set(true);
+            self.has_proposed.set(true);
             let proposals = &self.shared.proposals;
             proposals.add_with_cost(release, cost, self.number, Continuation::Nothing);
         }
     }
 
-    /// The client was claimed again, under that epoch. None if it was not: then others see to
-    /// its will.
-    pub(super) fn settle_belated(&mut self, session: SessionNumber, epoch: Option<Epoch>) {
-        while let Some(at) = self.belated.iter().position(|it| it.session == session) {
-            let left = self.belated.remove(at);
+    /// Proposes the session's deferred commands under the epoch of its reclaim. If the reclaim
+    /// failed (`None`), they are dropped and another node handles the will.
+    pub(super) fn finish_deferred_releases(
+        &mut self,
+        session_number: SessionNumber,
+        epoch: Option<Epoch>,
+    ) {
+        while let Some(index) = self
+            .deferred_releases
+            .iter()
+            .position(|deferred| deferred.session_number == session_number)
+        {
+            let deferred = self.deferred_releases.remove(index);
             if epoch.is_some() {
-                self.settle_will(left, epoch);
+                self.release_or_defer(deferred, epoch);
             }
         }
     }
 
-    pub(super) fn ask_for_will(&self, will: DueWill) {
-        let take = Command::TakeWill {
+    /// Asks the cluster for the exclusive right to publish the will.
+    pub(super) fn request_will(&self, will: DueWill) {
+        let take_will = Command::TakeWill {
             client: will.client.clone(),
             epoch: will.epoch,
         };
-        self.ask(take, Continuation::Will(Box::new(will)));
+        self.propose(take_will, Continuation::Will(Box::new(will)));
     }
 
-    pub(super) fn on_will_answer(&mut self, will: Box<DueWill>, reply: Option<Reply>) {
+    pub(super) fn on_take_will_result(&mut self, will: Box<DueWill>, reply: Option<Reply>) {
         match reply {
             Some(Reply::Rejected(rejection)) => {
-                tracing::debug!(client = %will.client, %rejection, "a will is not published here");
+                tracing::debug!(client = %will.client, %rejection, "will not published: request rejected");
             }
             Some(_) => self.publish_will(&will.message),
-            None => self.announce_later(ResyncItem::Will(will)),
+            None => self.schedule_resync_retry(ResyncItem::Will(will)),
         }
     }
 
-    /// What the last connection of a client has left to the node that it has come to.
-    pub(super) fn publish_inherited(&mut self, will: &KeptWill) {
-        let message = Arc::new(Will::message_of(will, self.now));
+    /// Publishes the will of a client's previous connection, which this node received with a claim.
+    pub(super) fn publish_previous_will(&mut self, will: &StoredWill) {
+        let message = Arc::new(Will::message_from_stored(will, self.now));
         self.publish_will(&message);
     }
 
-    /// No node has published it that is there.
-    pub(super) fn on_offered(&self, client: ClientId, epoch: Epoch, will: &KeptWill) {
-        let message = Arc::new(Will::message_of(will, self.now));
-        self.ask_for_will(DueWill {
+    /// Requests a due will that no live node has published.
+    pub(super) fn on_orphaned_will(&self, client: ClientId, epoch: Epoch, will: &StoredWill) {
+        let message = Arc::new(Will::message_from_stored(will, self.now));
+        self.request_will(DueWill {
             client,
             epoch,
             message,
@@ -165,8 +176,8 @@ impl Reactor {
         if self.shared.is_mutant(Mutant::WillNever) {
             return;
         } else if self.shared.is_mutant(Mutant::WillTwice) {
-            self.publish(&MessageRef::of(message), None, None);
+            self.publish(&MessageRef::from_shared(message), None, None);
         }
-        self.publish(&MessageRef::of(message), None, None);
+        self.publish(&MessageRef::from_shared(message), None, None);
     }
 }

@@ -1,7 +1,7 @@
-//! Subscribers that share the messages of one filter.
+//! The local members of one shared subscription, and the choice of which member gets a message.
 //!
-//! Who gets the next message is chosen by all reactors at once, each for its publishers,
-//! so what a choice changes is atomic.
+//! All reactors (broker threads) choose concurrently under the router's read lock, so the state
+//! that a choice updates is atomic.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
@@ -10,198 +10,212 @@ use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::session::GroupNumber;
 
-use super::absence::RedispatchReason;
+use super::redispatch::RedispatchReason;
 use super::subscriber::Subscriber;
 use crate::config::SharedStrategy;
-use crate::seat::SessionAddr;
+use crate::session_addr::SessionAddr;
 
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) name: Box<str>,
     pub(super) number: GroupNumber,
     members: Vec<Member>,
-    /// Whose turn it is; or, for a sticky group, who has them all.
-    next: AtomicUsize,
-    /// How often somebody was chosen.
-    choices: AtomicU64,
+    /// The member that is next in round-robin order or, with the sticky strategy, the current
+    /// member.
+    next_index: AtomicUsize,
+    /// The number of choices made; it drives the random strategy.
+    selection_count: AtomicU64,
 }
 
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) subscriber: Subscriber,
-    /// Tells the session from a later one in its seat.
-    pub(super) number: SessionNumber,
+    /// Distinguishes the session from a later one at the same address.
+    pub(super) session_number: SessionNumber,
     pub(super) is_connected: AtomicBool,
-    /// How many messages it was given since it last took one, if some wait for it. 0 if none do.
-    waiting: AtomicU32,
+    /// Zero if no messages are queued for the member. Otherwise it counts the messages assigned
+    /// since the member last consumed one.
+    backlog: AtomicU32,
 }
 
-/// Beyond so many members, somebody gets a message though others may have more time for it.
-const MOST_COMPARED: usize = 64;
+/// How many connected members are compared when looking for the smallest backlog.
+const MAX_CANDIDATES: usize = 64;
 
 impl Member {
-    pub(super) const fn new(subscriber: Subscriber, number: SessionNumber) -> Self {
+    pub(super) const fn new(subscriber: Subscriber, session_number: SessionNumber) -> Self {
         Self {
             subscriber,
-            number,
+            session_number,
             is_connected: AtomicBool::new(true),
-            waiting: AtomicU32::new(0),
+            backlog: AtomicU32::new(0),
         }
     }
 
-    pub(super) fn is_there(&self) -> bool {
+    pub(super) fn is_online(&self) -> bool {
         self.is_connected.load(Ordering::Relaxed)
     }
 
-    fn waiting(&self) -> u32 {
-        self.waiting.load(Ordering::Relaxed)
+    fn backlog(&self) -> u32 {
+        self.backlog.load(Ordering::Relaxed)
     }
 }
 
-/// What a choice may depend on.
+/// The inputs for choosing a member.
 #[derive(Clone, Copy)]
-pub(super) struct Choice<'a> {
+pub(super) struct SelectionContext<'a> {
     pub(super) strategy: SharedStrategy,
     pub(super) hash_seed: u64,
     pub(super) topic: &'a str,
     pub(super) publisher: Option<ClientHash>,
-    /// Who does not get it, if there is anybody else.
-    pub(super) gone: Option<(SessionAddr, RedispatchReason)>,
+    /// A member that could not take this message. It is chosen only if there is no other.
+    pub(super) failed_member: Option<(SessionAddr, RedispatchReason)>,
 }
 
-impl Choice<'_> {
-    /// A member has refused the message, and others may. So all are asked, whatever waits for them.
-    const fn is_refused(&self) -> bool {
+impl SelectionContext<'_> {
+    /// Returns whether a member has refused the message. Others may refuse it too, so all are tried
+    /// in turn, whatever their backlog.
+    const fn was_refused(&self) -> bool {
         matches!(
-            self.gone,
+            self.failed_member,
             Some((
                 _,
-                RedispatchReason::Full { .. } | RedispatchReason::Unwilling { .. }
+                RedispatchReason::QueueFull { .. } | RedispatchReason::Declined { .. }
             ))
         )
     }
 }
 
 impl Group {
-    pub(super) fn new(name: &str, number: GroupNumber, first: Member) -> Self {
+    pub(super) fn new(name: &str, number: GroupNumber, first_member: Member) -> Self {
         Self {
             name: name.into(),
             number,
-            members: vec![first],
-            next: AtomicUsize::new(0),
-            choices: AtomicU64::new(0),
+            members: vec![first_member],
+            next_index: AtomicUsize::new(0),
+            selection_count: AtomicU64::new(0),
         }
     }
 
-    /// Says whether the session was a member before.
-    pub(super) fn set(&mut self, member: Member) -> bool {
-        let seat = member.subscriber.seat;
+    /// Adds or replaces a member. Returns whether the session was already a member.
+    pub(super) fn insert(&mut self, member: Member) -> bool {
+        let addr = member.subscriber.addr;
         let mut members = self.members.iter_mut();
-        if let Some(present) = members.find(|each| each.subscriber.seat == seat) {
-            *present = member;
+        if let Some(existing) = members.find(|candidate| candidate.subscriber.addr == addr) {
+            *existing = member;
             return true;
         }
         self.members.push(member);
         false
     }
 
-    /// Says whether nobody is left.
-    pub(super) fn remove(&mut self, seat: SessionAddr) -> bool {
-        if let Some(at) = self.place_of(seat) {
-            self.members.remove(at);
-            let next = self.next.get_mut();
-            if at < *next {
-                *next -= 1;
+    /// Removes a member. Returns whether the group is now empty.
+    pub(super) fn remove(&mut self, addr: SessionAddr) -> bool {
+        if let Some(index) = self.index_of(addr) {
+            self.members.remove(index);
+            let next_index = self.next_index.get_mut();
+            if index < *next_index {
+                *next_index -= 1;
             }
         }
         self.members.is_empty()
     }
 
-    pub(super) fn set_connected(&self, seat: SessionAddr, is_connected: bool) {
-        if let Some(at) = self.place_of(seat) {
-            let member = &self.members[at];
+    pub(super) fn set_connected(&self, addr: SessionAddr, is_connected: bool) {
+        if let Some(index) = self.index_of(addr) {
+            let member = &self.members[index];
             member.is_connected.store(is_connected, Ordering::Relaxed);
         }
     }
 
-    /// Whether messages wait for a member. It has just taken one, or got the first that waits.
-    pub(super) fn set_behind(&self, seat: SessionAddr, is_behind: bool) {
-        if let Some(at) = self.place_of(seat) {
-            let waiting = u32::from(is_behind);
-            self.members[at].waiting.store(waiting, Ordering::Relaxed);
+    /// Resets a member's backlog count. Called when its first message is queued and when it
+    /// consumes one.
+    pub(super) fn set_backlogged(&self, addr: SessionAddr, is_backlogged: bool) {
+        if let Some(index) = self.index_of(addr) {
+            let backlog = u32::from(is_backlogged);
+            self.members[index]
+                .backlog
+                .store(backlog, Ordering::Relaxed);
         }
     }
 
-    pub(super) fn is_attended(&self) -> bool {
-        self.members.iter().any(Member::is_there)
+    pub(super) fn has_connected_member(&self) -> bool {
+        self.members.iter().any(Member::is_online)
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    /// Returns whether some connected member has no backlog.
+    pub(super) fn has_ready_member(&self) -> bool {
         let mut members = self.members.iter();
-        members.any(|member| member.is_there() && member.waiting() == 0)
+        members.any(|member| member.is_online() && member.backlog() == 0)
     }
 
-    fn place_of(&self, seat: SessionAddr) -> Option<usize> {
+    fn index_of(&self, addr: SessionAddr) -> Option<usize> {
         self.members
             .iter()
-            .position(|each| each.subscriber.seat == seat)
+            .position(|candidate| candidate.subscriber.addr == addr)
     }
 
-    /// The member that gets a message: one who is connected, if there is one. If the strategy leaves that
-    /// open, one that no message waits for, or that gets on best.
-    pub(super) fn choose(&self, choice: &Choice<'_>) -> Option<&Member> {
+    /// Chooses the member for a message, preferring connected ones. Unless the strategy ties the
+    /// message to a member, it also prefers one with no backlog, or else the smallest.
+    pub(super) fn choose(&self, context: &SelectionContext<'_>) -> Option<&Member> {
         let count = self.members.len();
-        let first = self.first_choice(choice)? % count;
-        let places = (first..count).chain(0..first);
-        let gone = choice.gone.map(|(seat, _)| seat);
-        let is_gone = |at: &usize| Some(self.members[*at].subscriber.seat) == gone;
-        let others = places.filter(|at| !is_gone(at));
-        self.choices.fetch_add(1, Ordering::Relaxed);
-        let waiting = |at: &usize| self.members[*at].waiting();
-        let mut present = others.clone().filter(|at| self.members[*at].is_there());
-        let compared = present.clone().take(MOST_COMPARED);
-        let at = match choice.strategy.is_bound() || choice.is_refused() {
-            true => present.next(),
-            false => compared
+        let start = self.start_index(context)? % count;
+        let indices = (start..count).chain(0..start);
+        let failed_addr = context.failed_member.map(|(addr, _)| addr);
+        let is_failed_member =
+            |index: &usize| Some(self.members[*index].subscriber.addr) == failed_addr;
+        let eligible = indices.filter(|index| !is_failed_member(index));
+        self.selection_count.fetch_add(1, Ordering::Relaxed);
+        let backlog = |index: &usize| self.members[*index].backlog();
+        let mut connected = eligible
+            .clone()
+            .filter(|index| self.members[*index].is_online());
+        let candidates = connected.clone().take(MAX_CANDIDATES);
+        let index = match context.strategy.has_affinity() || context.was_refused() {
+            true => connected.next(),
+            false => candidates
                 .clone()
-                .find(|at| waiting(at) == 0)
-                .or_else(|| compared.min_by_key(waiting)),
+                .find(|index| backlog(index) == 0)
+                .or_else(|| candidates.min_by_key(backlog)),
         };
-        let at = at.or_else(|| others.clone().next()).unwrap_or(first);
-        if waiting(&at) > 0 {
-            self.members[at].waiting.fetch_add(1, Ordering::Relaxed);
+        let index = index.or_else(|| eligible.clone().next()).unwrap_or(start);
+        if backlog(&index) > 0 {
+            self.members[index].backlog.fetch_add(1, Ordering::Relaxed);
         }
-        let next = match choice.strategy {
-            SharedStrategy::Sticky => at,
-            _ => (at + 1) % count,
+        let next_index = match context.strategy {
+            SharedStrategy::Sticky => index,
+            _ => (index + 1) % count,
         };
-        self.next.store(next, Ordering::Relaxed);
-        Some(&self.members[at])
+        self.next_index.store(next_index, Ordering::Relaxed);
+        Some(&self.members[index])
     }
 
-    fn first_choice(&self, choice: &Choice<'_>) -> Option<usize> {
+    /// Returns the index, modulo the member count, at which the search for a member starts.
+    fn start_index(&self, context: &SelectionContext<'_>) -> Option<usize> {
         if self.members.is_empty() {
             return None;
         }
-        if (choice.strategy.is_bound() || choice.is_refused())
-            && let Some(gone) = choice.gone.and_then(|(gone, _)| self.place_of(gone))
+        if (context.strategy.has_affinity() || context.was_refused())
+            && let Some(failed_index) = context
+                .failed_member
+                .and_then(|(addr, _)| self.index_of(addr))
         {
-            // So that all are asked in turn.
-            return Some(gone + 1);
+            // Continue after the failed member, so that every member is tried in turn.
+            return Some(failed_index + 1);
         }
         let count = self.members.len();
-        Some(match choice.strategy {
+        Some(match context.strategy {
             SharedStrategy::RoundRobin | SharedStrategy::Sticky | SharedStrategy::Local => {
-                self.next.load(Ordering::Relaxed)
+                self.next_index.load(Ordering::Relaxed)
             }
-            // Scattered, if not by chance: nobody outside knows the seed.
+            // Pseudo-random is enough, because clients do not know the seed.
             SharedStrategy::Random => {
-                RoutingKey(choice.hash_seed ^ self.choices.load(Ordering::Relaxed)).member(count)
+                RoutingKey(context.hash_seed ^ self.selection_count.load(Ordering::Relaxed))
+                    .select_member(count)
             }
             SharedStrategy::HashClientId => {
-                RoutingKey::of_publisher(choice.publisher).member(count)
+                RoutingKey::from_publisher(context.publisher).select_member(count)
             }
-            SharedStrategy::HashTopic => RoutingKey::of_text(choice.topic).member(count),
+            SharedStrategy::HashTopic => RoutingKey::from_name(context.topic).select_member(count),
         })
     }
 }

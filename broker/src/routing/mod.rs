@@ -1,13 +1,21 @@
-//! Which sessions of this node get a message.
+//! Matches a message's topic against the subscriptions of this node's sessions.
 //!
-//! All reactors share one router. Each looks at it for the messages of its clients, and
-//! delivers to its own sessions; another reactor that has subscribers gets the message
-//! once, and looks for them itself.
+//! All reactors (broker threads) share one `Router`. A reactor routes the messages of its own
+//! clients and delivers them to its own sessions. Any other reactor with subscribers gets the
+//! message once and looks them up itself.
+//!
+//! A subscription is either *live*, served as messages are published, or *logged*, served from the
+//! message log of persistent sessions. The node needs a *route* in the cluster state for each
+//! filter with live subscribers, so that other nodes forward to it. A *group* is a shared
+//! subscription, and a *pattern* is a filter without its `$share/GROUP/` prefix.
+//!
+//! `pattern`, `subscriber` and `group` store the subscriptions; `routed` and `target` describe the
+//! result; `redispatch` covers messages that a group member could not take.
 
-mod absence;
 mod group;
 mod pattern;
-mod routed;
+mod recipients;
+mod redispatch;
 mod subscriber;
 mod target;
 #[cfg(test)]
@@ -16,8 +24,7 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU64;
 
-pub(crate) use absence::RedispatchReason;
-use group::{Choice, Group, Member};
+use group::{Group, Member, SelectionContext};
 use pattern::Pattern;
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
@@ -27,126 +34,130 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::{FilterIndex, MatchCache};
 use quorate_mqtt::message::{MessageRef, SessionNumber};
 use quorate_mqtt::session::GroupNumber;
-pub(crate) use routed::{MemberElsewhere, Routed};
+pub(crate) use recipients::{Recipients, RemoteMember};
+pub(crate) use redispatch::RedispatchReason;
 pub(crate) use subscriber::Subscriber;
 pub(crate) use target::Target;
 
 use crate::config::SharedStrategy;
-use crate::places::Slab;
-use crate::seat::{ReactorNumber, SessionAddr};
+use crate::session_addr::{ReactorNumber, SessionAddr};
 use crate::session_table::{SessionKey, SessionTable};
+use crate::slab::Slab;
 
-/// How many topics a reactor remembers with the patterns that they matched.
-const REMEMBERED_TOPICS: usize = 4096;
-const REMEMBERED_GROUPS: usize = 256;
+/// How many topics each reactor caches with their matching patterns.
+const MATCH_CACHE_CAPACITY: usize = 4096;
+const MAX_REMOVED_GROUPS: usize = 256;
 
-/// The place of one pattern's subscribers.
+/// An index into `Router::patterns`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PatternKey(u32);
 
 pub(crate) struct Router {
     hash_seed: u64,
     strategy: SharedStrategy,
-    /// Whether sessions get messages of QoS 0 out of the message log as well.
-    keeps_qos_0: bool,
+    /// Whether QoS 0 messages are also delivered through the message log.
+    keep_qos_0: bool,
     index: FilterIndex<PatternKey>,
     patterns: Slab<Pattern>,
-    /// Where the groups are that exist, and what they share.
+    /// The pattern and shared filter of each group with local members.
     groups: BTreeMap<GroupNumber, (PatternKey, TopicFilter)>,
-    /// The last that came to their end: other nodes may have members for what they left behind.
-    ended_groups: VecDeque<(GroupNumber, TopicFilter)>,
+    /// Groups that recently lost their last local member. Their undelivered messages may still go
+    /// to members on other nodes.
+    removed_groups: VecDeque<(GroupNumber, TopicFilter)>,
     last_group: NonZeroU64,
 }
 
-/// What one reactor remembers of its last topics.
+/// One reactor's cache of the patterns that match its recent topics.
 pub(crate) type RouterCache = MatchCache<PatternKey>;
 
-/// Which groups get a message. One that has members on several nodes gets it from one.
+/// Which groups to deliver a message to. A group with members on several nodes gets each message on
+/// only one of them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Groups<'a> {
-    AllBut(&'a [GroupNumber]),
+pub(crate) enum GroupSelection<'a> {
+    AllExcept(&'a [GroupNumber]),
     Only(&'a [GroupNumber]),
 }
 
-/// Where a message of the message log has come from.
+/// Who published a message in the log, and when.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogOrigin {
     pub(crate) publisher: Option<ClientHash>,
-    /// How far the view of its node was.
-    pub(crate) view: Revision,
+    /// The cluster state revision that the publisher's node had applied.
+    pub(crate) view_revision: Revision,
 }
 
-/// What a subscription changed.
+/// The effect of adding a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Subscribed {
-    /// The session had it before, perhaps with other options.
+pub(crate) struct SubscribeOutcome {
+    /// The session already had this subscription, perhaps with other options.
     pub(crate) existed: bool,
-    /// Nobody had it before, of those for whom this node has to have a route.
+    /// It is the filter's first live subscriber, so the node now needs a route.
     pub(crate) is_first: bool,
-    /// Nobody has it any more of those.
+    /// It replaced the filter's last live subscription with a logged one, so the route is no longer
+    /// needed.
     pub(crate) is_last: bool,
 }
 
-impl Groups<'_> {
+impl GroupSelection<'_> {
     fn contains(self, group: GroupNumber) -> bool {
         match self {
-            Self::AllBut(others) => !others.contains(&group),
+            Self::AllExcept(excluded) => !excluded.contains(&group),
             Self::Only(groups) => groups.contains(&group),
         }
     }
 }
 
 impl Router {
-    pub(crate) fn new(hash_seed: u64, strategy: SharedStrategy, keeps_qos_0: bool) -> Self {
+    pub(crate) fn new(hash_seed: u64, strategy: SharedStrategy, keep_qos_0: bool) -> Self {
         Self {
             hash_seed,
             strategy,
-            keeps_qos_0,
+            keep_qos_0,
             index: FilterIndex::new(hash_seed),
             patterns: Slab::new(),
             groups: BTreeMap::new(),
-            ended_groups: VecDeque::new(),
+            removed_groups: VecDeque::new(),
             last_group: NonZeroU64::MIN,
         }
     }
 
     pub(crate) fn new_cache() -> RouterCache {
-        RouterCache::new(REMEMBERED_TOPICS)
+        RouterCache::new(MATCH_CACHE_CAPACITY)
     }
 
-    /// The session has that number, and is connected.
+    /// Adds or replaces a subscription. A group member starts out as connected.
     pub(crate) fn subscribe(
         &mut self,
         subscriber: Subscriber,
-        number: SessionNumber,
+        session_number: SessionNumber,
         filter: &TopicFilter,
-    ) -> Subscribed {
-        let key = self.pattern(filter);
+    ) -> SubscribeOutcome {
+        let key = self.get_or_insert_pattern(filter);
         let pattern = &mut self.patterns[key.0];
         let Some(group) = filter.share_group() else {
-            let was_live = pattern.is_live();
-            let existed = pattern.set(subscriber).is_some();
-            return Subscribed {
+            let was_live = pattern.has_live_subscribers();
+            let existed = pattern.insert(subscriber).is_some();
+            return SubscribeOutcome {
                 existed,
-                is_first: !was_live && pattern.is_live(),
-                is_last: was_live && !pattern.is_live(),
+                is_first: !was_live && pattern.has_live_subscribers(),
+                is_last: was_live && !pattern.has_live_subscribers(),
             };
         };
-        let member = Member::new(subscriber, number);
+        let member = Member::new(subscriber, session_number);
         let (last_group, groups) = (&mut self.last_group, &mut self.groups);
         let (existed, is_first) = pattern.join(group, member, || {
             *last_group = last_group.saturating_add(1);
             groups.insert(GroupNumber(*last_group), (key, filter.clone()));
             GroupNumber(*last_group)
         });
-        Subscribed {
+        SubscribeOutcome {
             existed,
             is_first,
             is_last: false,
         }
     }
 
-    fn pattern(&mut self, filter: &TopicFilter) -> PatternKey {
+    fn get_or_insert_pattern(&mut self, filter: &TopicFilter) -> PatternKey {
         if let Some(key) = self.index.get(filter.pattern()) {
             return *key;
         }
@@ -155,25 +166,26 @@ impl Router {
         *self.index.get_or_insert_filter_with(filter, insert)
     }
 
-    /// Says whether nobody is left for whom this node has to have a route.
-    pub(crate) fn unsubscribe(&mut self, seat: SessionAddr, filter: &TopicFilter) -> bool {
+    /// Removes a subscription. Returns whether the node no longer needs a route for the filter.
+    pub(crate) fn unsubscribe(&mut self, addr: SessionAddr, filter: &TopicFilter) -> bool {
         let Some(key) = self.index.get(filter.pattern()).copied() else {
             return false;
         };
         let pattern = &mut self.patterns[key.0];
         let was_last = match filter.share_group() {
             None => {
-                let was_live = pattern.is_live();
-                pattern.remove(seat);
-                was_live && !pattern.is_live()
+                let was_live = pattern.has_live_subscribers();
+                pattern.remove(addr);
+                was_live && !pattern.has_live_subscribers()
             }
-            Some(group) => match pattern.leave(group, seat) {
-                Some(number) => {
-                    if self.ended_groups.len() >= REMEMBERED_GROUPS {
-                        self.ended_groups.pop_front();
+            Some(group) => match pattern.leave(group, addr) {
+                Some(group_number) => {
+                    if self.removed_groups.len() >= MAX_REMOVED_GROUPS {
+                        self.removed_groups.pop_front();
                     }
-                    self.groups.remove(&number);
-                    self.ended_groups.push_back((number, filter.clone()));
+                    self.groups.remove(&group_number);
+                    self.removed_groups
+                        .push_back((group_number, filter.clone()));
                     true
                 }
                 None => false,
@@ -186,318 +198,345 @@ impl Router {
         was_last
     }
 
-    /// Says of a member of a group whether its client is there.
+    /// Records whether a group member's client is connected, and clears its backlog count.
     pub(crate) fn set_connected(
         &self,
-        seat: SessionAddr,
+        addr: SessionAddr,
         filter: &TopicFilter,
         is_connected: bool,
     ) {
-        if let Some(group) = self.group_of(filter) {
-            group.set_connected(seat, is_connected);
-            group.set_behind(seat, false);
+        if let Some(group) = self.group_by_filter(filter) {
+            group.set_connected(addr, is_connected);
+            group.set_backlogged(addr, false);
         }
     }
 
-    /// Says whether messages wait for a member of a group, which has just taken one or got the first.
-    pub(crate) fn set_behind(&self, seat: SessionAddr, filter: &TopicFilter, is_behind: bool) {
-        if let Some(group) = self.group_of(filter) {
-            group.set_behind(seat, is_behind);
+    /// Records whether messages are queued for a group member. Called when the first is queued and
+    /// when the member consumes one.
+    pub(crate) fn set_backlogged(
+        &self,
+        addr: SessionAddr,
+        filter: &TopicFilter,
+        is_backlogged: bool,
+    ) {
+        if let Some(group) = self.group_by_filter(filter) {
+            group.set_backlogged(addr, is_backlogged);
         }
     }
 
-    fn group_of(&self, filter: &TopicFilter) -> Option<&Group> {
+    fn group_by_filter(&self, filter: &TopicFilter) -> Option<&Group> {
         let name = filter.share_group()?;
         let key = self.index.get(filter.pattern())?;
         let mut groups = self.patterns[key.0].groups().iter();
         groups.find(|group| &*group.name == name)
     }
 
-    /// Whether this node has to have a route for it.
-    pub(crate) fn has(&self, filter: &TopicFilter) -> bool {
+    /// Returns whether the filter has live subscribers or group members on this node.
+    pub(crate) fn needs_route(&self, filter: &TopicFilter) -> bool {
         match filter.share_group() {
             Some(_) => self.group_number(filter).is_some(),
             None => {
                 let key = self.index.get(filter.pattern());
-                key.is_some_and(|key| self.patterns[key.0].is_live())
+                key.is_some_and(|key| self.patterns[key.0].has_live_subscribers())
             }
         }
     }
 
-    /// Whether the session gets what the filter matches out of the message log.
-    pub(crate) fn is_logged(&self, seat: SessionAddr, filter: &TopicFilter) -> bool {
+    /// Returns whether the session's subscription to `filter` is served from the message log.
+    pub(crate) fn is_logged(&self, addr: SessionAddr, filter: &TopicFilter) -> bool {
         let key = self.index.get(filter.pattern());
-        let subscriber = key.and_then(|key| self.patterns[key.0].subscribers().get(seat));
+        let subscriber = key.and_then(|key| self.patterns[key.0].subscribers().get(addr));
         filter.share_group().is_none() && subscriber.is_some_and(Subscriber::is_logged)
     }
 
     /// Whether the session receives messages on this topic from the message log.
     pub(crate) fn reads_from_log(
         &self,
-        seat: SessionAddr,
+        addr: SessionAddr,
         topic: &str,
         cache: &mut RouterCache,
     ) -> bool {
         let matching = cache.matches(&self.index, topic).iter();
-        let mut own = matching.filter_map(|key| self.patterns[key.0].subscribers().get(seat));
-        own.any(Subscriber::is_logged)
+        let mut subscriptions =
+            matching.filter_map(|key| self.patterns[key.0].subscribers().get(addr));
+        subscriptions.any(Subscriber::is_logged)
     }
 
-    /// The group of a shared filter, if it has members here.
+    /// Returns the group of a shared filter, if it has members on this node.
     pub(crate) fn group_number(&self, filter: &TopicFilter) -> Option<GroupNumber> {
-        self.group_of(filter).map(|group| group.number)
+        self.group_by_filter(filter).map(|group| group.number)
     }
 
-    /// Finds who gets a message that has come to the reactor `here`: one target for each
-    /// of its sessions, the reactors that have others, and somebody of each group.
+    /// Finds the recipients of a message: one target per matching session of `this_reactor`, the
+    /// other reactors with subscribers, and one member of each selected group.
     pub(crate) fn route(
         &self,
         message: &MessageRef<'_>,
-        groups: Groups<'_>,
-        here: ReactorNumber,
+        groups: GroupSelection<'_>,
+        this_reactor: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Routed,
+        routed: &mut Recipients,
     ) {
-        let choice = self.choice(message, None);
+        let selection = self.selection_context(message, None);
         let matching = cache.matches(&self.index, message.topic);
-        let mark = (matching.len() > 1).then(|| sessions.next_mark());
-        let is_logged = self.is_for_log(message.traits.qos);
+        let stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
+        let is_logged = self.is_logged_qos(message.meta.qos);
         for key in matching {
             let pattern = &self.patterns[key.0];
             for (reactor, subscribers) in pattern.subscribers().by_reactor() {
-                if reactor == here {
-                    routed.add(subscribers, message, mark, sessions);
-                } else if !is_logged || subscribers.iter().any(|it| !it.is_logged()) {
-                    routed.elsewhere.insert(reactor);
+                if reactor == this_reactor {
+                    routed.add(subscribers, message, stamp, sessions);
+                } else if !is_logged || subscribers.iter().any(|subscriber| !subscriber.is_logged())
+                {
+                    routed.other_reactors.insert(reactor);
                 }
             }
             for group in pattern.groups() {
                 if groups.contains(group.number)
-                    && let Some(member) = group.choose(&choice)
+                    && let Some(member) = group.choose(&selection)
                 {
-                    routed.add_member(member, group.number, here);
+                    routed.add_member(member, group.number, this_reactor);
                 }
             }
         }
-        self.leave_to_log(message, routed);
+        self.remove_logged_targets(message, routed);
     }
 
-    /// Whether a message of that QoS is to be in the log if some session wants it.
-    pub(crate) fn is_for_log(&self, qos: QoS) -> bool {
-        self.keeps_qos_0 || qos != QoS::AtMostOnce
+    /// Returns whether messages of this QoS reach logged subscriptions through the message log.
+    pub(crate) fn is_logged_qos(&self, qos: QoS) -> bool {
+        self.keep_qos_0 || qos != QoS::AtMostOnce
     }
 
-    /// Leaves out who gets the message out of the log.
-    fn leave_to_log(&self, message: &MessageRef<'_>, routed: &mut Routed) {
-        if self.is_for_log(message.traits.qos) {
+    /// Removes the targets that will get the message from the log instead.
+    fn remove_logged_targets(&self, message: &MessageRef<'_>, routed: &mut Recipients) {
+        if self.is_logged_qos(message.meta.qos) {
             routed.targets.retain(|target| !target.is_logged);
         }
     }
 
-    /// Finds which sessions of `here` get a message out of the log: those that had subscribed as
-    /// far as its publisher's node knew.
-    pub(crate) fn read(
+    /// Finds the sessions of `this_reactor` that get a message read from the log: those whose
+    /// subscription the publisher's node already knew.
+    pub(crate) fn route_from_log(
         &self,
         message: &MessageRef<'_>,
         origin: LogOrigin,
-        here: ReactorNumber,
+        this_reactor: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Routed,
+        routed: &mut Recipients,
     ) {
-        self.find_here(message, here, cache, sessions, routed);
+        self.add_local_subscribers(message, this_reactor, cache, sessions, routed);
         let matching = cache.matches(&self.index, message.topic);
-        // One that has begun later may have company that has not.
+        // A session may match through several subscriptions, and only one needs to be old enough.
         routed.targets.retain(|target| {
             target.is_logged && {
-                let seat = SessionAddr {
-                    reactor: here,
+                let addr = SessionAddr {
+                    reactor: this_reactor,
                     session: target.session,
                 };
                 let session = &sessions[target.session].session;
-                self.is_meant(matching, seat, origin, session.client_id())
+                self.wants_logged_message(matching, addr, origin, session.client_id())
             }
         });
     }
 
-    /// Like [`Self::read`], restricted to the sessions that are keys of `readers`.
-    pub(crate) fn read_among<V>(
+    /// Like [`Self::route_from_log`], restricted to the sessions that are keys of `readers`.
+    pub(crate) fn route_from_log_among<V>(
         &self,
         message: &MessageRef<'_>,
         origin: LogOrigin,
-        (here, readers): (ReactorNumber, &BTreeMap<SessionKey, V>),
+        (this_reactor, readers): (ReactorNumber, &BTreeMap<SessionKey, V>),
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Routed,
+        routed: &mut Recipients,
     ) {
-        let seat = |session| SessionAddr {
-            reactor: here,
+        let addr = |session| SessionAddr {
+            reactor: this_reactor,
             session,
         };
         let matching = cache.matches(&self.index, message.topic);
-        let mark = (matching.len() > 1).then(|| sessions.next_mark());
-        let mut add = |one| routed.add(std::slice::from_ref(one), message, mark, sessions);
+        let stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
+        let mut add =
+            |subscriber| routed.add(std::slice::from_ref(subscriber), message, stamp, sessions);
         for key in matching {
-            let all = self.patterns[key.0].subscribers();
-            let Some((_, local)) = all.by_reactor().find(|(reactor, _)| *reactor == here) else {
+            let all_subscribers = self.patterns[key.0].subscribers();
+            let Some((_, local)) = all_subscribers
+                .by_reactor()
+                .find(|(reactor, _)| *reactor == this_reactor)
+            else {
                 continue;
             };
             // Either set can have thousands of members, so iterate over the smaller one.
             if local.len() <= readers.len() {
-                let is_reader = |it: &&Subscriber| readers.contains_key(&it.seat.session);
+                let is_reader =
+                    |subscriber: &&Subscriber| readers.contains_key(&subscriber.addr.session);
                 local.iter().filter(is_reader).for_each(&mut add);
             } else {
-                let subscribers = readers.keys().filter_map(|session| all.get(seat(*session)));
+                let subscribers = readers
+                    .keys()
+                    .filter_map(|session| all_subscribers.get(addr(*session)));
                 subscribers.for_each(&mut add);
             }
         }
         routed.targets.retain(|target| {
             let client = sessions[target.session].session.client_id();
-            self.is_meant(matching, seat(target.session), origin, client)
+            self.wants_logged_message(matching, addr(target.session), origin, client)
         });
     }
 
-    fn is_meant(
+    /// Returns whether the session has a matching logged subscription that predates the message and
+    /// does not exclude it through No Local.
+    fn wants_logged_message(
         &self,
         matching: &[PatternKey],
-        seat: SessionAddr,
+        addr: SessionAddr,
         origin: LogOrigin,
         client: &ClientId,
     ) -> bool {
         let mut subscribers = matching
             .iter()
-            .filter_map(|key| self.patterns[key.0].subscribers().get(seat));
-        let is_own = || origin.publisher == Some(ClientHash::of(client));
+            .filter_map(|key| self.patterns[key.0].subscribers().get(addr));
+        let is_own_message = || origin.publisher == Some(ClientHash::from_client(client));
         subscribers.any(|subscriber| {
-            subscriber.is_meant(origin.view) && !(subscriber.options.no_local && is_own())
+            subscriber.was_subscribed_at(origin.view_revision)
+                && !(subscriber.options.no_local && is_own_message())
         })
     }
 
-    fn find_here(
+    fn add_local_subscribers(
         &self,
         message: &MessageRef<'_>,
-        here: ReactorNumber,
+        this_reactor: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Routed,
+        routed: &mut Recipients,
     ) {
         let matching = cache.matches(&self.index, message.topic);
-        let mark = (matching.len() > 1).then(|| sessions.next_mark());
+        let stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
         for key in matching {
             let mut by_reactor = self.patterns[key.0].subscribers().by_reactor();
-            if let Some((_, subscribers)) = by_reactor.find(|(reactor, _)| *reactor == here) {
-                routed.add(subscribers, message, mark, sessions);
+            if let Some((_, subscribers)) = by_reactor.find(|(reactor, _)| *reactor == this_reactor)
+            {
+                routed.add(subscribers, message, stamp, sessions);
             }
         }
     }
 
-    /// Finds who gets a message that another reactor has handed over: only sessions of
-    /// `here`, and no groups, for which that one has chosen.
-    pub(crate) fn route_handed_over(
+    /// Finds the recipients of a message passed on by another reactor. Covers only the sessions of
+    /// `this_reactor` and no groups, because the sender has already chosen their members.
+    pub(crate) fn route_dispatched(
         &self,
         message: &MessageRef<'_>,
-        here: ReactorNumber,
+        this_reactor: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Routed,
+        routed: &mut Recipients,
     ) {
-        self.find_here(message, here, cache, sessions, routed);
-        self.leave_to_log(message, routed);
+        self.add_local_subscribers(message, this_reactor, cache, sessions, routed);
+        self.remove_logged_targets(message, routed);
     }
 
-    /// Who gets a message of a group in place of a member.
-    pub(crate) fn heir(
+    /// Chooses another member of `group` for a message that `failed_member` could not take. Adds no
+    /// target if there is no suitable one.
+    pub(crate) fn route_to_fallback_member(
         &self,
         group: GroupNumber,
-        gone: SessionAddr,
-        why: RedispatchReason,
+        failed_member: SessionAddr,
+        reason: RedispatchReason,
         message: &MessageRef<'_>,
-        here: ReactorNumber,
-        routed: &mut Routed,
+        this_reactor: ReactorNumber,
+        routed: &mut Recipients,
     ) {
-        let choice = self.choice(message, Some((gone, why)));
-        if let Some(group) = self.group(group)
-            && let Some(member) = group.choose(&choice)
-            && match why {
-                RedispatchReason::Away { .. } | RedispatchReason::Unwilling { .. } => {
-                    member.subscriber.seat != gone && member.is_there()
+        let selection = self.selection_context(message, Some((failed_member, reason)));
+        if let Some(group) = self.group_by_number(group)
+            && let Some(member) = group.choose(&selection)
+            && match reason {
+                RedispatchReason::Disconnected { .. } | RedispatchReason::Declined { .. } => {
+                    member.subscriber.addr != failed_member && member.is_online()
                 }
-                RedispatchReason::Full { .. } => member.subscriber.seat != gone,
+                RedispatchReason::QueueFull { .. } => member.subscriber.addr != failed_member,
             }
         {
-            routed.add_member(member, group.number, here);
+            routed.add_member(member, group.number, this_reactor);
         }
-        let elsewhere = routed.members.iter_mut().map(|member| &mut member.target);
-        for target in routed.targets.iter_mut().chain(elsewhere) {
-            target.tried = why.tried();
+        let remote_targets = routed
+            .remote_members
+            .iter_mut()
+            .map(|member| &mut member.target);
+        for target in routed.targets.iter_mut().chain(remote_targets) {
+            target.attempts = reason.attempts();
         }
     }
 
-    /// Those that have members here, by their filters.
+    /// Returns the filters of all groups with members on this node.
     pub(crate) fn groups(&self) -> impl Iterator<Item = &TopicFilter> {
         self.groups.values().map(|(_, filter)| filter)
     }
 
-    /// The group of a shared filter, if any of its members here is connected.
-    pub(crate) fn attended(&self, filter: &TopicFilter) -> Option<GroupNumber> {
+    /// Returns the group of a shared filter, if any of its local members is connected.
+    pub(crate) fn connected_group(&self, filter: &TopicFilter) -> Option<GroupNumber> {
         let group = self.group_number(filter)?;
-        self.is_attended(group).then_some(group)
+        self.has_connected_member(group).then_some(group)
     }
 
-    /// What the group shares, or shared until a moment ago.
-    pub(crate) fn filter_of(&self, group: GroupNumber) -> Option<&TopicFilter> {
+    /// Returns the shared filter of a group, even if the group was recently removed.
+    pub(crate) fn group_filter(&self, group: GroupNumber) -> Option<&TopicFilter> {
         if let Some((_, filter)) = self.groups.get(&group) {
             return Some(filter);
         }
-        let mut ended = self.ended_groups.iter();
-        let (_, filter) = ended.find(|(ended, _)| *ended == group)?;
+        let mut removed = self.removed_groups.iter();
+        let (_, filter) = removed.find(|(removed, _)| *removed == group)?;
         Some(filter)
     }
 
-    /// Whether some member here is connected, and would get the next message since none waits for it.
-    pub(crate) fn has_room(&self, filter: &TopicFilter) -> bool {
-        !self.strategy.is_bound() && self.group_of(filter).is_some_and(Group::has_room)
+    /// Returns whether the next message would go to a connected local member with no backlog.
+    /// Always false if the strategy ties messages to members.
+    pub(crate) fn has_ready_member(&self, filter: &TopicFilter) -> bool {
+        !self.strategy.has_affinity()
+            && self
+                .group_by_filter(filter)
+                .is_some_and(Group::has_ready_member)
     }
 
-    /// Whether any of its members is connected.
-    pub(crate) fn is_attended(&self, group: GroupNumber) -> bool {
-        self.group(group).is_some_and(Group::is_attended)
+    pub(crate) fn has_connected_member(&self, group: GroupNumber) -> bool {
+        self.group_by_number(group)
+            .is_some_and(Group::has_connected_member)
     }
 
-    /// Finds a member of one group.
+    /// Chooses one local member of the given group for a message.
     pub(crate) fn route_to_group(
         &self,
-        number: GroupNumber,
+        group_number: GroupNumber,
         message: &MessageRef<'_>,
-        here: ReactorNumber,
-        routed: &mut Routed,
+        this_reactor: ReactorNumber,
+        routed: &mut Recipients,
     ) {
-        let choice = self.choice(message, None);
-        if let Some(group) = self.group(number)
-            && let Some(member) = group.choose(&choice)
+        let selection = self.selection_context(message, None);
+        if let Some(group) = self.group_by_number(group_number)
+            && let Some(member) = group.choose(&selection)
         {
-            routed.add_member(member, group.number, here);
+            routed.add_member(member, group.number, this_reactor);
         }
     }
 
-    fn group(&self, number: GroupNumber) -> Option<&Group> {
-        let (key, _) = self.groups.get(&number)?;
+    fn group_by_number(&self, group_number: GroupNumber) -> Option<&Group> {
+        let (key, _) = self.groups.get(&group_number)?;
         let mut groups = self.patterns[key.0].groups().iter();
-        groups.find(|group| group.number == number)
+        groups.find(|group| group.number == group_number)
     }
 
-    fn choice<'a>(
+    fn selection_context<'a>(
         &self,
         message: &MessageRef<'a>,
-        gone: Option<(SessionAddr, RedispatchReason)>,
-    ) -> Choice<'a> {
-        Choice {
+        failed_member: Option<(SessionAddr, RedispatchReason)>,
+    ) -> SelectionContext<'a> {
+        SelectionContext {
             strategy: self.strategy,
             hash_seed: self.hash_seed,
             topic: message.topic,
-            publisher: message.traits.publisher,
-            gone,
+            publisher: message.meta.publisher,
+            failed_member,
         }
     }
 }

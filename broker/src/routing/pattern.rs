@@ -1,23 +1,25 @@
-//! Everybody who subscribed to one pattern, alone or in groups.
+//! All local subscriptions to one topic pattern (a filter without its `$share/GROUP/` prefix):
+//! individual subscribers and shared subscription groups.
 
 use quorate_mqtt::session::GroupNumber;
 
 use super::group::{Group, Member};
 use super::subscriber::{Subscriber, Subscribers};
-use crate::seat::SessionAddr;
+use crate::session_addr::SessionAddr;
 
 #[derive(Debug, Default)]
 pub(super) struct Pattern {
     subscribers: Subscribers,
-    /// How many of them get their messages from other nodes, and not out of the message log.
-    live: u32,
-    /// Most patterns have none.
+    /// How many subscribers get messages as they are published, rather than from the message log of
+    /// persistent sessions.
+    live_count: u32,
+    /// Boxed to save space, because most patterns have no groups.
     pub(super) groups: Option<Box<Groups>>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    all: Vec<Group>,
+    list: Vec<Group>,
 }
 
 impl Pattern {
@@ -25,56 +27,60 @@ impl Pattern {
         &self.subscribers
     }
 
-    /// Whether this node has to have a route.
-    pub(super) const fn is_live(&self) -> bool {
-        self.live > 0
+    /// Returns whether other nodes must forward matching messages here for individual subscribers.
+    pub(super) const fn has_live_subscribers(&self) -> bool {
+        self.live_count > 0
     }
 
-    /// Returns the subscription that the session had before. One to the same log begins no later
-    /// for being made again.
-    pub(super) fn set(&mut self, mut subscriber: Subscriber) -> Option<Subscriber> {
-        let before = self.subscribers.get(subscriber.seat).copied();
-        if let Some(before) = before.filter(|before| before.is_logged() && subscriber.is_logged()) {
-            subscriber.logged_since = before.logged_since;
+    /// Adds or replaces a session's subscription and returns the previous one. Repeating a
+    /// subscription that is served from the log keeps its original starting point.
+    pub(super) fn insert(&mut self, mut subscriber: Subscriber) -> Option<Subscriber> {
+        let previous = self.subscribers.get(subscriber.addr).copied();
+        if let Some(previous) =
+            previous.filter(|previous| previous.is_logged() && subscriber.is_logged())
+        {
+            subscriber.logged_since = previous.logged_since;
         }
-        self.live += u32::from(!subscriber.is_logged());
-        self.subscribers.set(subscriber);
-        self.live -= u32::from(before.is_some_and(|before| !before.is_logged()));
-        before
+        self.live_count += u32::from(!subscriber.is_logged());
+        self.subscribers.insert(subscriber);
+        self.live_count -= u32::from(previous.is_some_and(|previous| !previous.is_logged()));
+        previous
     }
 
-    pub(super) fn remove(&mut self, seat: SessionAddr) {
-        let removed = self.subscribers.remove(seat);
-        self.live -= u32::from(removed.is_some_and(|removed| !removed.is_logged()));
+    pub(super) fn remove(&mut self, addr: SessionAddr) {
+        let removed = self.subscribers.remove(addr);
+        self.live_count -= u32::from(removed.is_some_and(|removed| !removed.is_logged()));
     }
 
     pub(super) fn groups(&self) -> &[Group] {
-        self.groups.as_ref().map_or(&[], |groups| &groups.all)
+        self.groups.as_ref().map_or(&[], |groups| &groups.list)
     }
 
-    /// Returns whether the session was in the group, and whether the group is new.
+    /// Adds a member to the named group. Returns whether it was already a member, and whether the
+    /// group was created.
     pub(super) fn join(
         &mut self,
         name: &str,
         member: Member,
-        number: impl FnOnce() -> GroupNumber,
+        new_group_number: impl FnOnce() -> GroupNumber,
     ) -> (bool, bool) {
-        let groups = &mut self.groups.get_or_insert_default().all;
+        let groups = &mut self.groups.get_or_insert_default().list;
         if let Some(group) = groups.iter_mut().find(|group| &*group.name == name) {
-            return (group.set(member), false);
+            return (group.insert(member), false);
         }
-        groups.push(Group::new(name, number(), member));
+        groups.push(Group::new(name, new_group_number(), member));
         (false, true)
     }
 
-    /// Says which group has come to its end by that.
-    pub(super) fn leave(&mut self, name: &str, seat: SessionAddr) -> Option<GroupNumber> {
-        let groups = &mut self.groups.as_mut()?.all;
-        let at = groups.iter().position(|group| &*group.name == name)?;
-        if !groups[at].remove(seat) {
+    /// Removes a member from the named group. If it was the last, removes the group and returns its
+    /// number.
+    pub(super) fn leave(&mut self, name: &str, addr: SessionAddr) -> Option<GroupNumber> {
+        let groups = &mut self.groups.as_mut()?.list;
+        let index = groups.iter().position(|group| &*group.name == name)?;
+        if !groups[index].remove(addr) {
             return None;
         }
-        let number = groups.remove(at).number;
+        let number = groups.remove(index).number;
         if groups.is_empty() {
             self.groups = None;
         }

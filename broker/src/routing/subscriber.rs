@@ -1,42 +1,45 @@
-//! Who wants a topic, and how.
+//! A session's subscription, and a compact sorted set of the subscriptions to one topic filter.
 
 use std::num::NonZeroU32;
 
 use quorate_model::ids::Revision;
 use quorate_mqtt::packet::SubscriptionOptions;
 
-use crate::seat::{ReactorNumber, SessionAddr};
+use crate::session_addr::{ReactorNumber, SessionAddr};
 
 /// One session's subscription to one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Subscriber {
-    pub(crate) seat: SessionAddr,
+    pub(crate) addr: SessionAddr,
     pub(crate) subscription_id: Option<NonZeroU32>,
     pub(crate) options: SubscriptionOptions,
-    /// After which entry its messages come out of the message log, those of QoS 0 excepted.
-    /// [`Self::LIVE`] if they do not. It may be a little earlier than the cluster has it.
+    /// The cluster state revision from which the subscription is served from the message log of
+    /// persistent sessions (QoS 0 messages bypass the log by default), or [`Self::LIVE`] if it is
+    /// not. May be slightly earlier than the revision that the cluster recorded.
     pub(crate) logged_since: Revision,
 }
 
 impl Subscriber {
+    /// The `logged_since` of a subscription that gets messages as they are published.
     pub(crate) const LIVE: Revision = Revision::new(0);
 
     pub(crate) fn is_logged(&self) -> bool {
         self.logged_since != Self::LIVE
     }
 
-    /// Whether a message of the log is for it, whose publisher's node was so far.
-    pub(super) fn is_meant(&self, view: Revision) -> bool {
-        self.is_logged() && self.logged_since <= view
+    /// Returns whether the subscription is served from the log and existed at `revision`, the
+    /// revision that a message's publishing node had applied.
+    pub(super) fn was_subscribed_at(&self, revision: Revision) -> bool {
+        self.is_logged() && self.logged_since <= revision
     }
 }
 
-/// The plain subscribers of one pattern, in the order of their seats. Most patterns have
-/// one.
+/// The non-shared subscribers of one filter, sorted by session address. Most filters have just one,
+/// which needs no allocation.
 #[derive(Debug, Default)]
 pub(super) enum Subscribers {
     #[default]
-    Nobody,
+    Empty,
     One(Subscriber),
     Many(Vec<Subscriber>),
 }
@@ -44,73 +47,73 @@ pub(super) enum Subscribers {
 impl Subscribers {
     pub(super) fn as_slice(&self) -> &[Subscriber] {
         match self {
-            Self::Nobody => &[],
+            Self::Empty => &[],
             Self::One(subscriber) => std::slice::from_ref(subscriber),
             Self::Many(subscribers) => subscribers,
         }
     }
 
-    /// Those of each reactor, together.
+    /// Returns the subscribers grouped by the reactor (broker thread) that owns their session.
     pub(super) fn by_reactor(&self) -> impl Iterator<Item = (ReactorNumber, &[Subscriber])> {
         let mut rest = self.as_slice();
         std::iter::from_fn(move || {
-            let reactor = rest.first()?.seat.reactor;
-            let is_alone = rest.last()?.seat.reactor == reactor;
-            let count = match is_alone {
+            let reactor = rest.first()?.addr.reactor;
+            let is_only_reactor = rest.last()?.addr.reactor == reactor;
+            let count = match is_only_reactor {
                 true => rest.len(),
-                false => rest.partition_point(|each| each.seat.reactor == reactor),
+                false => rest.partition_point(|subscriber| subscriber.addr.reactor == reactor),
             };
-            let (of_reactor, others) = rest.split_at(count);
-            rest = others;
-            Some((reactor, of_reactor))
+            let (chunk, remaining) = rest.split_at(count);
+            rest = remaining;
+            Some((reactor, chunk))
         })
     }
 
-    pub(super) fn get_mut(&mut self, seat: SessionAddr) -> Option<&mut Subscriber> {
+    pub(super) fn get_mut(&mut self, addr: SessionAddr) -> Option<&mut Subscriber> {
         match self {
-            Self::One(present) if present.seat == seat => Some(present),
-            Self::Nobody | Self::One(_) => None,
-            Self::Many(all) => {
-                let at = all.binary_search_by_key(&seat, key).ok()?;
-                Some(&mut all[at])
+            Self::One(existing) if existing.addr == addr => Some(existing),
+            Self::Empty | Self::One(_) => None,
+            Self::Many(subscribers) => {
+                let index = subscribers.binary_search_by_key(&addr, sort_key).ok()?;
+                Some(&mut subscribers[index])
             }
         }
     }
 
-    pub(super) fn get(&self, seat: SessionAddr) -> Option<&Subscriber> {
-        let all = self.as_slice();
-        all.get(all.binary_search_by_key(&seat, key).ok()?)
+    pub(super) fn get(&self, addr: SessionAddr) -> Option<&Subscriber> {
+        let subscribers = self.as_slice();
+        subscribers.get(subscribers.binary_search_by_key(&addr, sort_key).ok()?)
     }
 
-    /// Returns the subscription that the session had before.
-    pub(super) fn set(&mut self, subscriber: Subscriber) -> Option<Subscriber> {
-        if let Some(present) = self.get_mut(subscriber.seat) {
-            return Some(std::mem::replace(present, subscriber));
+    /// Adds or replaces a session's subscription and returns the previous one.
+    pub(super) fn insert(&mut self, subscriber: Subscriber) -> Option<Subscriber> {
+        if let Some(existing) = self.get_mut(subscriber.addr) {
+            return Some(std::mem::replace(existing, subscriber));
         }
         match self {
-            Self::Nobody => *self = Self::One(subscriber),
-            Self::One(present) => {
-                let mut both = vec![*present, subscriber];
-                both.sort_unstable_by_key(|each| each.seat);
+            Self::Empty => *self = Self::One(subscriber),
+            Self::One(existing) => {
+                let mut both = vec![*existing, subscriber];
+                both.sort_unstable_by_key(|entry| entry.addr);
                 *self = Self::Many(both);
             }
-            Self::Many(all) => {
-                let at = all.partition_point(|each| each.seat < subscriber.seat);
-                all.insert(at, subscriber);
+            Self::Many(subscribers) => {
+                let index = subscribers.partition_point(|entry| entry.addr < subscriber.addr);
+                subscribers.insert(index, subscriber);
             }
         }
         None
     }
 
-    pub(super) fn remove(&mut self, seat: SessionAddr) -> Option<Subscriber> {
-        let removed = *self.get(seat)?;
+    pub(super) fn remove(&mut self, addr: SessionAddr) -> Option<Subscriber> {
+        let removed = *self.get(addr)?;
         match self {
-            Self::Nobody | Self::One(_) => *self = Self::Nobody,
-            Self::Many(all) => {
-                if let Ok(at) = all.binary_search_by_key(&seat, key) {
-                    all.remove(at);
+            Self::Empty | Self::One(_) => *self = Self::Empty,
+            Self::Many(subscribers) => {
+                if let Ok(index) = subscribers.binary_search_by_key(&addr, sort_key) {
+                    subscribers.remove(index);
                 }
-                if let [last] = all[..] {
+                if let [last] = subscribers[..] {
                     *self = Self::One(last);
                 }
             }
@@ -119,6 +122,6 @@ impl Subscribers {
     }
 }
 
-const fn key(subscriber: &Subscriber) -> SessionAddr {
-    subscriber.seat
+const fn sort_key(subscriber: &Subscriber) -> SessionAddr {
+    subscriber.addr
 }

@@ -1,4 +1,4 @@
-//! Who gets a message, and how.
+//! A delivery target: one session that receives a message, and the subscription options that apply.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -9,47 +9,52 @@ use quorate_mqtt::session::{DeliveryLease, GroupNumber};
 use super::subscriber::Subscriber;
 use crate::session_table::SessionKey;
 
-/// What a session gets of one message, whatever number of its subscriptions match.
+/// One delivery of a message to a session, combining all of its matching subscriptions.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) session: SessionKey,
     pub(crate) qos: QoS,
     pub(crate) retain_as_published: bool,
     pub(crate) subscription_id: Option<NonZeroU32>,
-    /// Of further subscriptions.
-    pub(crate) more_ids: Vec<NonZeroU32>,
+    /// The identifiers of further matching subscriptions.
+    pub(crate) extra_subscription_ids: Vec<NonZeroU32>,
+    /// The shared subscription for which the session was chosen, if any.
     pub(crate) group: Option<GroupNumber>,
-    /// Whether it gets the message out of the message log.
+    /// Whether the session gets the message from the message log of persistent sessions.
     pub(crate) is_logged: bool,
-    /// How many members of the group could not take it.
-    pub(crate) tried: u8,
-    /// Present if the group has the message out of the message log.
-    pub(crate) loan: Option<Arc<DeliveryLease>>,
+    /// How many members of `group` have already failed to take the message.
+    pub(crate) attempts: u8,
+    /// Present if `group` got the message from the message log. If the lease is dropped without an
+    /// ack, the message is redelivered.
+    pub(crate) lease: Option<Arc<DeliveryLease>>,
 }
 
 impl Target {
-    pub(super) const fn of(subscriber: &Subscriber, group: Option<GroupNumber>) -> Self {
+    pub(super) const fn from_subscriber(
+        subscriber: &Subscriber,
+        group: Option<GroupNumber>,
+    ) -> Self {
         Self {
-            session: subscriber.seat.session,
+            session: subscriber.addr.session,
             qos: subscriber.options.qos,
             retain_as_published: subscriber.options.retain_as_published,
             subscription_id: subscriber.subscription_id,
-            more_ids: Vec::new(),
+            extra_subscription_ids: Vec::new(),
             group,
             is_logged: subscriber.logged_since.get() != Subscriber::LIVE.get(),
-            tried: 0,
-            loan: None,
+            attempts: 0,
+            lease: None,
         }
     }
 
-    /// The same session has another subscription that matches.
+    /// Merges in another matching subscription of the same session.
     pub(super) fn merge(&mut self, subscriber: &Subscriber) {
         self.qos = self.qos.max(subscriber.options.qos);
         self.retain_as_published |= subscriber.options.retain_as_published;
         self.is_logged |= subscriber.is_logged();
         match (self.subscription_id, subscriber.subscription_id) {
             (None, id) => self.subscription_id = id,
-            (Some(_), Some(id)) => self.more_ids.push(id),
+            (Some(_), Some(id)) => self.extra_subscription_ids.push(id),
             (Some(_), None) => {}
         }
     }

@@ -1,3 +1,6 @@
+//! Tests of the router: overlapping subscriptions, No Local, the choice of shared subscription
+//! members, and routing across reactors (broker threads).
+
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::num::NonZeroU32;
@@ -7,25 +10,25 @@ use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::MessageMeta;
-use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::packet::{Connect, SubscriptionOptions};
 use quorate_mqtt::session::{ConnectParams, Session};
+use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
 use super::*;
 use crate::session_table::SessionKey;
 
-const HERE: ReactorNumber = ReactorNumber(1);
-const ELSEWHERE: ReactorNumber = ReactorNumber(2);
+const THIS_REACTOR: ReactorNumber = ReactorNumber(1);
+const OTHER_REACTOR: ReactorNumber = ReactorNumber(2);
 
-/// A router, as one of its reactors sees it.
-struct World {
+/// A router with the cache and sessions of `THIS_REACTOR`.
+struct Fixture {
     router: Router,
     cache: RouterCache,
     sessions: SessionTable,
 }
 
-impl World {
+impl Fixture {
     fn new(strategy: SharedStrategy) -> Self {
         Self {
             router: Router::new(7, strategy, false),
@@ -34,64 +37,66 @@ impl World {
         }
     }
 
-    /// A session with that number on this reactor.
-    fn session(&mut self, number: u64) -> SessionKey {
+    /// Creates a session with the client ID `client{number}`.
+    fn add_session(&mut self, number: u64) -> SessionKey {
         let id = format!("client{number}");
         let connect = Connect::new(Version::V5, &id);
-        let fresh = || ClientId::new("fresh").unwrap();
-        let opening = ConnectParams::negotiate(&connect, &Limits::default(), fresh).unwrap();
+        let assign_id = || ClientId::new("fresh").unwrap();
+        let params = ConnectParams::negotiate(&connect, &Limits::default(), assign_id).unwrap();
         let now = MonotonicTime::from_millis(1);
-        let session = Session::open(opening, SessionNumber(number), now);
+        let session = Session::open(params, SessionNumber(number), now);
         self.sessions
             .insert(session, Epoch::new(Revision::new(number)), None)
     }
 
-    fn subscribe(&mut self, session: SessionKey, text: &str, options: SubscriptionOptions) {
-        self.subscribe_with_id(session, text, options, None);
+    fn subscribe(&mut self, session: SessionKey, filter_str: &str, options: SubscriptionOptions) {
+        self.subscribe_with_id(session, filter_str, options, None);
     }
 
     fn subscribe_with_id(
         &mut self,
         session: SessionKey,
-        text: &str,
+        filter_str: &str,
         options: SubscriptionOptions,
         subscription_id: Option<NonZeroU32>,
-    ) -> Subscribed {
-        let number = self.sessions.number(session);
+    ) -> SubscribeOutcome {
+        let number = self.sessions.session_number(session);
         let subscriber = Subscriber {
-            seat: here(session),
+            addr: local_addr(session),
             subscription_id,
             options,
             logged_since: Subscriber::LIVE,
         };
-        self.router.subscribe(subscriber, number, &filter(text))
+        self.router
+            .subscribe(subscriber, number, &filter(filter_str))
     }
 
-    /// Subscribes a session of the other reactor, of which nothing is known here.
-    fn subscribe_elsewhere(&mut self, session: SessionKey, text: &str) {
+    /// Subscribes a session as if it belonged to `OTHER_REACTOR`.
+    fn subscribe_on_other_reactor(&mut self, session: SessionKey, filter_str: &str) {
         let subscriber = Subscriber {
-            seat: elsewhere(session),
+            addr: remote_addr(session),
             subscription_id: None,
-            options: at(QoS::AtLeastOnce),
+            options: with_qos(QoS::AtLeastOnce),
             logged_since: Subscriber::LIVE,
         };
         let number = SessionNumber(99);
-        self.router.subscribe(subscriber, number, &filter(text));
+        self.router
+            .subscribe(subscriber, number, &filter(filter_str));
     }
 
-    fn route(&mut self, topic: &str, publisher: u64) -> Routed {
-        let mut routed = Routed::default();
+    fn route(&mut self, topic: &str, publisher: u64) -> Recipients {
+        let mut recipients = Recipients::default();
         let (cache, sessions) = (&mut self.cache, &mut self.sessions);
         let message = message(topic, Some(publisher));
         self.router.route(
             &message,
-            Groups::AllBut(&[]),
-            HERE,
+            GroupSelection::AllExcept(&[]),
+            THIS_REACTOR,
             cache,
             sessions,
-            &mut routed,
+            &mut recipients,
         );
-        routed
+        recipients
     }
 
     fn targets(&mut self, topic: &str, publisher: u64) -> Vec<Target> {
@@ -105,107 +110,118 @@ impl World {
 }
 
 fn message(topic: &str, publisher: Option<u64>) -> MessageRef<'_> {
-    let traits = MessageMeta {
+    let meta = MessageMeta {
         qos: QoS::ExactlyOnce,
         retain: false,
         expires: MonotonicTime::NEVER,
-        publisher: publisher
-            .map(|number| ClientHash::of(&ClientId::new(format!("client{number}")).unwrap())),
+        publisher: publisher.map(|number| {
+            ClientHash::from_client(&ClientId::new(format!("client{number}")).unwrap())
+        }),
     };
-    MessageRef::new(traits, topic, &[], b"")
+    MessageRef::new(meta, topic, &[], b"")
 }
 
-fn here(session: SessionKey) -> SessionAddr {
-    let reactor = HERE;
+fn local_addr(session: SessionKey) -> SessionAddr {
+    let reactor = THIS_REACTOR;
     SessionAddr { reactor, session }
 }
 
-fn elsewhere(session: SessionKey) -> SessionAddr {
-    let reactor = ELSEWHERE;
+fn remote_addr(session: SessionKey) -> SessionAddr {
+    let reactor = OTHER_REACTOR;
     SessionAddr { reactor, session }
 }
 
-fn filter(text: &str) -> TopicFilter {
-    TopicFilter::new(text).unwrap()
+fn filter(filter_str: &str) -> TopicFilter {
+    TopicFilter::new(filter_str).unwrap()
 }
 
-fn at(qos: QoS) -> SubscriptionOptions {
-    SubscriptionOptions::of_qos(qos)
+fn with_qos(qos: QoS) -> SubscriptionOptions {
+    SubscriptionOptions::from_qos(qos)
 }
 
 #[test]
-fn a_session_gets_one_message_however_many_of_its_filters_match() {
-    let mut world = World::new(SharedStrategy::RoundRobin);
-    let (one, other) = (world.session(1), world.session(2));
+fn overlapping_subscriptions_yield_one_target() {
+    let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
+    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
     let ids = [11, 12, 13].map(NonZeroU32::new);
-    for (text, qos, id) in [
+    for (filter_str, qos, id) in [
         ("a/b", QoS::AtMostOnce, ids[0]),
         ("a/+", QoS::ExactlyOnce, ids[1]),
         ("#", QoS::AtLeastOnce, ids[2]),
     ] {
-        world.subscribe_with_id(one, text, at(qos), id);
+        fixture.subscribe_with_id(session_a, filter_str, with_qos(qos), id);
     }
-    world.subscribe(other, "a/#", at(QoS::AtMostOnce));
-    let mut targets = world.targets("a/b", 9);
+    fixture.subscribe(session_b, "a/#", with_qos(QoS::AtMostOnce));
+    let mut targets = fixture.targets("a/b", 9);
     targets.sort_by_key(|target| target.session);
     assert_eq!(targets.len(), 2);
     assert_eq!(targets[0].qos, QoS::ExactlyOnce);
-    let mut found: Vec<_> = targets[0].subscription_id.into_iter().collect();
-    found.extend(&targets[0].more_ids);
-    found.sort_unstable();
-    assert_eq!(found, ids.map(Option::unwrap));
-    assert_eq!(targets[1].session, other);
+    let mut actual_ids: Vec<_> = targets[0].subscription_id.into_iter().collect();
+    actual_ids.extend(&targets[0].extra_subscription_ids);
+    actual_ids.sort_unstable();
+    assert_eq!(actual_ids, ids.map(Option::unwrap));
+    assert_eq!(targets[1].session, session_b);
     assert_eq!(targets[1].qos, QoS::AtMostOnce);
 }
 
 #[test]
-fn no_local_keeps_a_client_from_its_own_messages_alone() {
-    let mut world = World::new(SharedStrategy::RoundRobin);
-    let (one, other) = (world.session(1), world.session(2));
-    let mut options = at(QoS::AtMostOnce);
+fn no_local_excludes_only_own_messages() {
+    let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
+    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
+    let mut options = with_qos(QoS::AtMostOnce);
     options.no_local = true;
-    world.subscribe(one, "a", options);
-    world.subscribe(other, "a", options);
-    assert_eq!(world.receivers("a", 1), [other]);
-    assert_eq!(world.receivers("a", 2), [one]);
-    // Another subscription of the same client wants them.
-    world.subscribe(one, "+", at(QoS::AtMostOnce));
-    assert_eq!(world.receivers("a", 1), [other, one]);
+    fixture.subscribe(session_a, "a", options);
+    fixture.subscribe(session_b, "a", options);
+    assert_eq!(fixture.receivers("a", 1), [session_b]);
+    assert_eq!(fixture.receivers("a", 2), [session_a]);
+    // A second subscription without No Local does receive the client's own messages.
+    fixture.subscribe(session_a, "+", with_qos(QoS::AtMostOnce));
+    assert_eq!(fixture.receivers("a", 1), [session_b, session_a]);
 }
 
 #[test]
-fn the_first_and_the_last_of_a_filter_are_named() {
-    let mut world = World::new(SharedStrategy::RoundRobin);
-    let (one, other) = (world.session(1), world.session(2));
-    for text in ["a", "a/#", "$share/g/a"] {
-        let filter = filter(text);
-        let mut subscribe =
-            |session| world.subscribe_with_id(session, text, at(QoS::AtMostOnce), None);
-        let first = Subscribed {
+fn first_and_last_subscriber_are_reported() {
+    let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
+    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
+    for filter_str in ["a", "a/#", "$share/g/a"] {
+        let filter = filter(filter_str);
+        let mut subscribe = |session| {
+            fixture.subscribe_with_id(session, filter_str, with_qos(QoS::AtMostOnce), None)
+        };
+        let first = SubscribeOutcome {
             existed: false,
             is_first: true,
             is_last: false,
         };
-        let second = Subscribed {
+        let second = SubscribeOutcome {
             existed: false,
             is_first: false,
             is_last: false,
         };
-        let again = Subscribed {
+        let repeated = SubscribeOutcome {
             existed: true,
             is_first: false,
             is_last: false,
         };
-        assert_eq!(subscribe(one), first, "{text}");
-        assert_eq!(subscribe(other), second, "{text}");
-        assert_eq!(subscribe(one), again, "{text}");
-        assert!(!world.router.unsubscribe(here(one), &filter), "{text}");
-        assert!(world.router.unsubscribe(here(other), &filter), "{text}");
-        assert!(!world.router.unsubscribe(here(other), &filter), "{text}");
+        assert_eq!(subscribe(session_a), first, "{filter_str}");
+        assert_eq!(subscribe(session_b), second, "{filter_str}");
+        assert_eq!(subscribe(session_a), repeated, "{filter_str}");
+        assert!(
+            !fixture.router.unsubscribe(local_addr(session_a), &filter),
+            "{filter_str}"
+        );
+        assert!(
+            fixture.router.unsubscribe(local_addr(session_b), &filter),
+            "{filter_str}"
+        );
+        assert!(
+            !fixture.router.unsubscribe(local_addr(session_b), &filter),
+            "{filter_str}"
+        );
     }
-    assert!(world.router.index.is_empty());
-    assert!(world.router.patterns.is_empty());
-    assert!(world.router.groups.is_empty());
+    assert!(fixture.router.index.is_empty());
+    assert!(fixture.router.patterns.is_empty());
+    assert!(fixture.router.groups.is_empty());
 }
 
 #[test]
@@ -219,21 +235,26 @@ fn groups_choose_by_their_strategy() {
         S::HashClientId,
         S::HashTopic,
     ] {
-        let mut world = World::new(strategy);
-        let members = [1, 2, 3].map(|number| world.session(number));
+        let mut fixture = Fixture::new(strategy);
+        let members = [1, 2, 3].map(|number| fixture.add_session(number));
         for member in members {
-            world.subscribe(member, "$share/g/#", at(QoS::AtLeastOnce));
+            fixture.subscribe(member, "$share/g/#", with_qos(QoS::AtLeastOnce));
         }
-        let mut choose = |topic: &str, publisher| world.receivers(topic, publisher)[0];
-        let same_topic: Vec<_> = (0..30).map(|at| choose("t", at % 10)).collect();
-        let same_client: Vec<_> = (0..30).map(|at| choose(&format!("t{at}"), 4)).collect();
-        let count = |chosen: &[SessionKey]| {
+        let mut choose = |topic: &str, publisher| fixture.receivers(topic, publisher)[0];
+        let same_topic: Vec<_> = (0..30).map(|index| choose("t", index % 10)).collect();
+        let same_client: Vec<_> = (0..30)
+            .map(|index| choose(&format!("t{index}"), 4))
+            .collect();
+        let distinct_members = |chosen: &[SessionKey]| {
             members
                 .iter()
                 .filter(|member| chosen.contains(member))
                 .count()
         };
-        let (by_topic, by_client) = (count(&same_topic), count(&same_client));
+        let (by_topic, by_client) = (
+            distinct_members(&same_topic),
+            distinct_members(&same_client),
+        );
         let expected = match strategy {
             S::Random | S::RoundRobin | S::Local => (3, 3),
             S::Sticky => (1, 1),
@@ -245,185 +266,227 @@ fn groups_choose_by_their_strategy() {
 }
 
 #[test]
-fn a_group_prefers_those_who_are_there() {
-    let mut world = World::new(SharedStrategy::RoundRobin);
-    let members = [1, 2, 3].map(|number| world.session(number));
+fn group_prefers_connected_members() {
+    let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
+    let members = [1, 2, 3].map(|number| fixture.add_session(number));
     for member in members {
-        world.subscribe(member, "$share/g/t", at(QoS::AtLeastOnce));
+        fixture.subscribe(member, "$share/g/t", with_qos(QoS::AtLeastOnce));
     }
     let shared = filter("$share/g/t");
-    let leaves = |world: &World, at: usize| {
-        world
+    let disconnect = |fixture: &Fixture, index: usize| {
+        fixture
             .router
-            .set_connected(here(members[at]), &shared, false);
+            .set_connected(local_addr(members[index]), &shared, false);
     };
-    leaves(&world, 1);
-    let chosen: Vec<_> = (0..8).map(|_| world.receivers("t", 9)[0]).collect();
+    disconnect(&fixture, 1);
+    let chosen: Vec<_> = (0..8).map(|_| fixture.receivers("t", 9)[0]).collect();
     assert!(!chosen.contains(&members[1]));
-    leaves(&world, 0);
-    leaves(&world, 2);
-    // Nobody is there: somebody keeps it.
-    assert_eq!(world.receivers("t", 9).len(), 1);
-    world.router.set_connected(here(members[2]), &shared, true);
-    let chosen: Vec<_> = (0..8).map(|_| world.receivers("t", 9)[0]).collect();
+    disconnect(&fixture, 0);
+    disconnect(&fixture, 2);
+    // With all members offline, one of them still gets the message queued.
+    assert_eq!(fixture.receivers("t", 9).len(), 1);
+    fixture
+        .router
+        .set_connected(local_addr(members[2]), &shared, true);
+    let chosen: Vec<_> = (0..8).map(|_| fixture.receivers("t", 9)[0]).collect();
     assert_eq!(chosen, [members[2]; 8]);
 }
 
 #[test]
-fn who_has_no_room_gets_nothing_as_long_as_others_get_on() {
-    let mut world = World::new(SharedStrategy::RoundRobin);
-    let members = [1, 2, 3].map(|number| world.session(number));
+fn group_avoids_backlogged_members() {
+    let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
+    let members = [1, 2, 3].map(|number| fixture.add_session(number));
     for member in members {
-        world.subscribe(member, "$share/g/t", at(QoS::AtLeastOnce));
+        fixture.subscribe(member, "$share/g/t", with_qos(QoS::AtLeastOnce));
     }
     let shared = filter("$share/g/t");
-    let set_behind = |world: &World, at: usize, is_behind| {
-        let router = &world.router;
-        router.set_behind(here(members[at]), &shared, is_behind);
+    let set_backlogged = |fixture: &Fixture, index: usize, is_backlogged| {
+        let router = &fixture.router;
+        router.set_backlogged(local_addr(members[index]), &shared, is_backlogged);
     };
-    let choose = |world: &mut World| {
+    let choose = |fixture: &mut Fixture| {
         (0..6)
-            .map(|_| world.receivers("t", 9)[0])
+            .map(|_| fixture.receivers("t", 9)[0])
             .collect::<Vec<_>>()
     };
-    set_behind(&world, 0, true);
-    assert!(!choose(&mut world).contains(&members[0]) && world.router.has_room(&shared));
-    // When messages wait for all of them, it is all the same,
-    set_behind(&world, 1, true);
-    set_behind(&world, 2, true);
-    assert!(!world.router.has_room(&shared));
-    let chosen = choose(&mut world);
+    set_backlogged(&fixture, 0, true);
+    assert!(
+        !choose(&mut fixture).contains(&members[0]) && fixture.router.has_ready_member(&shared)
+    );
+    // When all members are backlogged, all get messages.
+    set_backlogged(&fixture, 1, true);
+    set_backlogged(&fixture, 2, true);
+    assert!(!fixture.router.has_ready_member(&shared));
+    let chosen = choose(&mut fixture);
     assert!(members.iter().all(|member| chosen.contains(member)));
-    // but for who takes none of them.
+    // A member that consumes nothing is chosen after those that do.
     for _ in 0..3 {
-        set_behind(&world, 1, true);
-        set_behind(&world, 2, true);
-        assert!(!choose(&mut world)[..2].contains(&members[0]));
+        set_backlogged(&fixture, 1, true);
+        set_backlogged(&fixture, 2, true);
+        assert!(!choose(&mut fixture)[..2].contains(&members[0]));
     }
 }
 
 #[test]
-fn all_members_are_asked_for_a_message_that_one_does_not_take() {
-    let bound = [SharedStrategy::HashTopic, SharedStrategy::Sticky];
-    let bound = bound.map(|strategy| (strategy, 4));
-    // Those that nothing waits for may be the ones that don't take it.
-    let others = [4, 2, 1, 0].map(|busy| (SharedStrategy::RoundRobin, busy));
-    for (strategy, busy) in bound.into_iter().chain(others) {
-        let mut world = World::new(strategy);
-        let members = [1, 2, 3, 4].map(|number| world.session(number));
-        for (member, place) in members.into_iter().zip(0..) {
-            world.subscribe(member, "$share/g/t", at(QoS::AtLeastOnce));
-            let router = &world.router;
-            router.set_behind(here(member), &filter("$share/g/t"), place < busy);
-        }
-        let first = &world.targets("t", 9)[0];
-        let (group, mut last) = (first.group.unwrap(), first.session);
-        let mut asked = vec![last];
-        for tried in 1..4 {
-            let mut routed = Routed::default();
-            let why = RedispatchReason::Full { tried };
-            let router = &world.router;
-            router.heir(
-                group,
-                here(last),
-                why,
-                &message("t", None),
-                HERE,
-                &mut routed,
+fn refused_message_is_offered_to_every_member() {
+    let with_affinity = [SharedStrategy::HashTopic, SharedStrategy::Sticky];
+    let with_affinity = with_affinity.map(|strategy| (strategy, 4));
+    // The members without a backlog may be the ones that refuse the message.
+    let round_robin = [4, 2, 1, 0].map(|busy_count| (SharedStrategy::RoundRobin, busy_count));
+    for (strategy, busy_count) in with_affinity.into_iter().chain(round_robin) {
+        let mut fixture = Fixture::new(strategy);
+        let members = [1, 2, 3, 4].map(|number| fixture.add_session(number));
+        for (member, index) in members.into_iter().zip(0..) {
+            fixture.subscribe(member, "$share/g/t", with_qos(QoS::AtLeastOnce));
+            let router = &fixture.router;
+            router.set_backlogged(
+                local_addr(member),
+                &filter("$share/g/t"),
+                index < busy_count,
             );
-            last = routed.targets[0].session;
-            asked.push(last);
+        }
+        let first = &fixture.targets("t", 9)[0];
+        let (group, mut last) = (first.group.unwrap(), first.session);
+        let mut attempted = vec![last];
+        for attempts in 1..4 {
+            let mut recipients = Recipients::default();
+            let reason = RedispatchReason::QueueFull { attempts };
+            let router = &fixture.router;
+            router.route_to_fallback_member(
+                group,
+                local_addr(last),
+                reason,
+                &message("t", None),
+                THIS_REACTOR,
+                &mut recipients,
+            );
+            last = recipients.targets[0].session;
+            attempted.push(last);
         }
         assert!(
-            members.iter().all(|member| asked.contains(member)),
-            "{asked:?}"
+            members.iter().all(|member| attempted.contains(member)),
+            "{attempted:?}"
         );
     }
 }
 
 #[test]
-fn an_heir_is_somebody_else_if_there_is_anybody() {
-    let mut world = World::new(SharedStrategy::Sticky);
-    let (one, other) = (world.session(1), world.session(2));
-    world.subscribe(one, "$share/g/t", at(QoS::AtLeastOnce));
-    let group = world.targets("t", 9)[0].group.unwrap();
-    let heir = |world: &World, why: RedispatchReason| {
-        let mut routed = Routed::default();
+fn fallback_is_never_the_failed_member() {
+    let mut fixture = Fixture::new(SharedStrategy::Sticky);
+    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
+    fixture.subscribe(session_a, "$share/g/t", with_qos(QoS::AtLeastOnce));
+    let group = fixture.targets("t", 9)[0].group.unwrap();
+    let fallback = |fixture: &Fixture, reason: RedispatchReason| {
+        let mut recipients = Recipients::default();
         let message = message("t", None);
-        let router = &world.router;
-        router.heir(group, here(one), why, &message, HERE, &mut routed);
-        routed
+        let router = &fixture.router;
+        router.route_to_fallback_member(
+            group,
+            local_addr(session_a),
+            reason,
+            &message,
+            THIS_REACTOR,
+            &mut recipients,
+        );
+        recipients
             .targets
             .first()
-            .map(|heir| (heir.session, heir.tried))
+            .map(|target| (target.session, target.attempts))
     };
-    let away = RedispatchReason::Away { tried: 1 };
-    let full = RedispatchReason::Full { tried: 1 };
-    assert_eq!((heir(&world, away), heir(&world, full)), (None, None));
+    let disconnected = RedispatchReason::Disconnected { attempts: 1 };
+    let full = RedispatchReason::QueueFull { attempts: 1 };
+    assert_eq!(
+        (fallback(&fixture, disconnected), fallback(&fixture, full)),
+        (None, None)
+    );
     let shared = filter("$share/g/t");
-    world.subscribe(other, "$share/g/t", at(QoS::AtLeastOnce));
-    assert_eq!(heir(&world, away), Some((other, 1)));
-    // One that is away too is no better, if it is not for its room.
-    world.router.set_connected(here(other), &shared, false);
-    assert_eq!(heir(&world, away), None);
-    assert_eq!(heir(&world, full), Some((other, 1)));
-    assert_eq!(heir(&world, RedispatchReason::Unwilling { tried: 1 }), None);
-    assert!(world.router.is_attended(group));
-    world.router.set_connected(here(one), &shared, false);
-    assert!(!world.router.is_attended(group));
-    world.router.unsubscribe(here(one), &shared);
-    world.router.unsubscribe(here(other), &shared);
-    assert_eq!(heir(&world, full), None);
-    // Other nodes may have members.
-    assert_eq!(world.router.filter_of(group), Some(&shared));
-}
-
-#[test]
-fn a_message_goes_to_another_reactor_once_and_is_handed_out_there() {
-    let mut world = World::new(SharedStrategy::RoundRobin);
-    let (one, other) = (world.session(1), world.session(2));
-    for text in ["a", "a/#", "+"] {
-        world.subscribe_elsewhere(one, text);
-        world.subscribe_elsewhere(other, text);
-    }
-    let routed = world.route("a", 9);
-    assert!(routed.targets.is_empty() && routed.is_matched());
-    assert_eq!(routed.elsewhere.collect::<Vec<_>>(), [ELSEWHERE]);
-    world.subscribe(one, "a", at(QoS::AtMostOnce));
-    let routed = world.route("a", 9);
-    assert_eq!(routed.targets.len(), 1);
-    assert_eq!(routed.elsewhere.collect::<Vec<_>>(), [ELSEWHERE]);
-
-    let mut there = Routed::default();
-    let (cache, sessions) = (&mut world.cache, &mut world.sessions);
-    let message = message("a", Some(9));
-    world
+    fixture.subscribe(session_b, "$share/g/t", with_qos(QoS::AtLeastOnce));
+    assert_eq!(fallback(&fixture, disconnected), Some((session_b, 1)));
+    // An offline member is a fallback only when the first member's queue was full.
+    fixture
         .router
-        .route_handed_over(&message, ELSEWHERE, cache, sessions, &mut there);
-    let receivers: Vec<_> = there.targets.iter().map(|target| target.session).collect();
-    assert_eq!(receivers, [one, other]);
-    assert!(there.elsewhere.is_empty());
+        .set_connected(local_addr(session_b), &shared, false);
+    assert_eq!(fallback(&fixture, disconnected), None);
+    assert_eq!(fallback(&fixture, full), Some((session_b, 1)));
+    assert_eq!(
+        fallback(&fixture, RedispatchReason::Declined { attempts: 1 }),
+        None
+    );
+    assert!(fixture.router.has_connected_member(group));
+    fixture
+        .router
+        .set_connected(local_addr(session_a), &shared, false);
+    assert!(!fixture.router.has_connected_member(group));
+    fixture.router.unsubscribe(local_addr(session_a), &shared);
+    fixture.router.unsubscribe(local_addr(session_b), &shared);
+    assert_eq!(fallback(&fixture, full), None);
+    // The filter is still known, because other nodes may have members.
+    assert_eq!(fixture.router.group_filter(group), Some(&shared));
 }
 
 #[test]
-fn a_group_has_members_on_all_reactors() {
-    let mut world = World::new(SharedStrategy::RoundRobin);
-    let one = world.session(1);
-    world.subscribe(one, "$share/g/t", at(QoS::AtLeastOnce));
-    world.subscribe_elsewhere(one, "$share/g/t");
+fn other_reactor_gets_message_once_and_finds_its_subscribers() {
+    let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
+    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
+    for filter_str in ["a", "a/#", "+"] {
+        fixture.subscribe_on_other_reactor(session_a, filter_str);
+        fixture.subscribe_on_other_reactor(session_b, filter_str);
+    }
+    let recipients = fixture.route("a", 9);
+    assert!(recipients.targets.is_empty() && recipients.is_matched());
+    assert_eq!(
+        recipients.other_reactors.collect::<Vec<_>>(),
+        [OTHER_REACTOR]
+    );
+    fixture.subscribe(session_a, "a", with_qos(QoS::AtMostOnce));
+    let recipients = fixture.route("a", 9);
+    assert_eq!(recipients.targets.len(), 1);
+    assert_eq!(
+        recipients.other_reactors.collect::<Vec<_>>(),
+        [OTHER_REACTOR]
+    );
+
+    let mut on_other_reactor = Recipients::default();
+    let (cache, sessions) = (&mut fixture.cache, &mut fixture.sessions);
+    let message = message("a", Some(9));
+    fixture.router.route_dispatched(
+        &message,
+        OTHER_REACTOR,
+        cache,
+        sessions,
+        &mut on_other_reactor,
+    );
+    let receivers: Vec<_> = on_other_reactor
+        .targets
+        .iter()
+        .map(|target| target.session)
+        .collect();
+    assert_eq!(receivers, [session_a, session_b]);
+    assert!(on_other_reactor.other_reactors.is_empty());
+}
+
+#[test]
+fn group_balances_across_reactors() {
+    let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
+    let session_a = fixture.add_session(1);
+    fixture.subscribe(session_a, "$share/g/t", with_qos(QoS::AtLeastOnce));
+    fixture.subscribe_on_other_reactor(session_a, "$share/g/t");
     let mut counts = [0, 0];
     for _ in 0..10 {
-        let routed = world.route("t", 9);
-        assert_eq!(routed.targets.len() + routed.members.len(), 1);
-        counts[0] += routed.targets.len();
-        for member in routed.members {
+        let recipients = fixture.route("t", 9);
+        assert_eq!(
+            recipients.targets.len() + recipients.remote_members.len(),
+            1
+        );
+        counts[0] += recipients.targets.len();
+        for member in recipients.remote_members {
             assert_eq!(
-                (member.reactor, member.number),
-                (ELSEWHERE, SessionNumber(99))
+                (member.reactor, member.session_number),
+                (OTHER_REACTOR, SessionNumber(99))
             );
             counts[1] += 1;
         }
-        assert!(routed.elsewhere.is_empty());
+        assert!(recipients.other_reactors.is_empty());
     }
     assert_eq!(counts, [5, 5]);
 }

@@ -1,4 +1,5 @@
-//! The names in a client's certificate.
+//! Extracts the common name and DNS names from a client's certificate, using a minimal DER parser
+//! for the subject.
 //!
 //! ```text
 //! subject: SET { SEQUENCE { OID, string } ... } ...      2.5.4.3 is the common name
@@ -13,24 +14,23 @@ const OBJECT_ID: u8 = 0x06;
 const UTF8_STRING: u8 = 0x0c;
 const PRINTABLE_STRING: u8 = 0x13;
 const IA5_STRING: u8 = 0x16;
-/// 2.5.4.3
-const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-const LONG_LENGTH: u8 = 0x80;
+/// DER encoding of the OID 2.5.4.3.
+const COMMON_NAME_OID: &[u8] = &[0x55, 0x04, 0x03];
+const LONG_FORM_LENGTH: u8 = 0x80;
 
-/// Of a certificate that was verified: an authority that the operator trusts says that
-/// the client is called so.
+/// The names in a client certificate that was verified against a CA the operator trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClientNames {
-    /// None too for one that has control characters, or that comes twice: there,
-    /// readers differ in which they believe.
+    /// Also `None` if the name contains control characters, or appears twice, in which case parsers
+    /// disagree on which one counts.
     pub(crate) common_name: Option<String>,
-    /// DNS names among the alternative names of the subject.
+    /// The DNS names among the subject alternative names.
     pub(crate) dns_names: Vec<String>,
 }
 
 impl ClientNames {
-    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Self {
-        // It was verified with the same parser.
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
+        // Not expected to fail: verification used the same parser.
         let Ok(parsed) = EndEntityCert::try_from(certificate) else {
             return Self::default();
         };
@@ -41,17 +41,17 @@ impl ClientNames {
     }
 }
 
-/// In a subject without its outermost SEQUENCE.
+/// Finds the common name in a subject whose outer SEQUENCE has been stripped.
 fn common_name(mut subject: &[u8]) -> Option<&str> {
     let mut found = None;
     while !subject.is_empty() {
-        let (mut attributes, rest) = expect(SET, subject)?;
+        let (mut attributes, rest) = expect_element(SET, subject)?;
         subject = rest;
         while !attributes.is_empty() {
-            let (attribute, rest) = expect(SEQUENCE, attributes)?;
+            let (attribute, rest) = expect_element(SEQUENCE, attributes)?;
             attributes = rest;
-            let (kind, value) = expect(OBJECT_ID, attribute)?;
-            if kind == COMMON_NAME && found.replace(text(value)?).is_some() {
+            let (oid, value) = expect_element(OBJECT_ID, attribute)?;
+            if oid == COMMON_NAME_OID && found.replace(parse_string(value)?).is_some() {
                 return None;
             }
         }
@@ -59,23 +59,25 @@ fn common_name(mut subject: &[u8]) -> Option<&str> {
     found.filter(|name| !name.is_empty() && !name.chars().any(char::is_control))
 }
 
-/// Of the kinds of strings that are UTF-8 as they are; others have gone out of use.
-fn text(value: &[u8]) -> Option<&str> {
-    let (tag, content, rest) = element(value)?;
+/// Decodes the string types that are valid UTF-8 as they are. The other types are obsolete.
+fn parse_string(value: &[u8]) -> Option<&str> {
+    let (tag, content, rest) = split_element(value)?;
     let is_utf8 = matches!(tag, UTF8_STRING | PRINTABLE_STRING | IA5_STRING);
     (is_utf8 && rest.is_empty()).then(|| std::str::from_utf8(content).ok())?
 }
 
-fn expect(tag: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (found, content, rest) = element(bytes)?;
-    (found == tag).then_some((content, rest))
+fn expect_element(tag: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (actual_tag, content, rest) = split_element(bytes)?;
+    (actual_tag == tag).then_some((content, rest))
 }
 
-/// The tag and the content of the first element, and what follows it. Lengths of more
-/// than two bytes do not occur in a name.
-fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+/// Returns the tag and content of the first DER element, and the bytes after it. Lengths that need
+/// more than two bytes do not occur in a name.
+fn split_element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (tag, length, rest) = match bytes {
-        [tag, length, rest @ ..] if *length < LONG_LENGTH => (*tag, usize::from(*length), rest),
+        [tag, length, rest @ ..] if *length < LONG_FORM_LENGTH => {
+            (*tag, usize::from(*length), rest)
+        }
         [tag, 0x81, length, rest @ ..] => (*tag, usize::from(*length), rest),
         [tag, 0x82, high, low, rest @ ..] => {
             (*tag, usize::from(u16::from_be_bytes([*high, *low])), rest)
@@ -93,7 +95,7 @@ mod tests {
 
     use super::*;
 
-    fn names(subject: &[(DnType, DnValue)], dns: &[&str]) -> ClientNames {
+    fn names_from_certificate(subject: &[(DnType, DnValue)], dns: &[&str]) -> ClientNames {
         let dns: Vec<String> = dns.iter().map(|&name| name.to_owned()).collect();
         let mut params = CertificateParams::new(dns).unwrap();
         params.distinguished_name = DistinguishedName::new();
@@ -101,20 +103,20 @@ mod tests {
             params.distinguished_name.push(kind.clone(), value.clone());
         }
         let key = KeyPair::generate().unwrap();
-        ClientNames::of(params.self_signed(&key).unwrap().der())
+        ClientNames::from_certificate(params.self_signed(&key).unwrap().der())
     }
 
     fn utf8(text: &str) -> DnValue {
         DnValue::Utf8String(text.to_owned())
     }
 
-    fn attribute(kind: &[u8], tag: u8, value: &[u8]) -> Vec<u8> {
-        let mut inner = wrap(OBJECT_ID, kind);
-        inner.extend(wrap(tag, value));
-        wrap(SEQUENCE, &inner)
+    fn attribute(oid: &[u8], tag: u8, value: &[u8]) -> Vec<u8> {
+        let mut inner = der_element(OBJECT_ID, oid);
+        inner.extend(der_element(tag, value));
+        der_element(SEQUENCE, &inner)
     }
 
-    fn wrap(tag: u8, content: &[u8]) -> Vec<u8> {
+    fn der_element(tag: u8, content: &[u8]) -> Vec<u8> {
         let length = content.len() as u16;
         let mut bytes = vec![tag];
         match content.len() {
@@ -130,8 +132,8 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_among_others() {
-        let found = names(
+    fn extracts_common_name_and_dns_names() {
+        let client_names = names_from_certificate(
             &[
                 (DnType::OrganizationName, utf8("Sensors")),
                 (DnType::CommonName, utf8("café 7")),
@@ -139,54 +141,54 @@ mod tests {
             ],
             &["a.example", "b.example"],
         );
-        assert_eq!(found.common_name.as_deref(), Some("café 7"));
-        assert_eq!(found.dns_names, ["a.example", "b.example"]);
+        assert_eq!(client_names.common_name.as_deref(), Some("café 7"));
+        assert_eq!(client_names.dns_names, ["a.example", "b.example"]);
         let printable = DnValue::PrintableString("device".try_into().unwrap());
-        let found = names(&[(DnType::CommonName, printable)], &[]);
-        assert_eq!(found.common_name.as_deref(), Some("device"));
+        let client_names = names_from_certificate(&[(DnType::CommonName, printable)], &[]);
+        assert_eq!(client_names.common_name.as_deref(), Some("device"));
         assert_eq!(
-            names(&[(DnType::OrganizationName, utf8("x"))], &[]),
+            names_from_certificate(&[(DnType::OrganizationName, utf8("x"))], &[]),
             ClientNames::default()
         );
         let long = "x".repeat(300);
-        let found = names(&[(DnType::CommonName, utf8(&long))], &[]);
-        assert_eq!(found.common_name, Some(long));
+        let client_names = names_from_certificate(&[(DnType::CommonName, utf8(&long))], &[]);
+        assert_eq!(client_names.common_name, Some(long));
     }
 
     #[test]
-    fn a_name_in_doubt_is_none() {
+    fn invalid_or_duplicate_common_name_is_ignored() {
         for name in ["", "a\nb", "a\0"] {
             assert_eq!(
-                names(&[(DnType::CommonName, utf8(name))], &[]).common_name,
+                names_from_certificate(&[(DnType::CommonName, utf8(name))], &[]).common_name,
                 None
             );
         }
-        let one = attribute(COMMON_NAME, UTF8_STRING, b"one");
-        let two = attribute(COMMON_NAME, UTF8_STRING, b"two");
-        let in_one_set = wrap(SET, &[one.clone(), two.clone()].concat());
+        let one = attribute(COMMON_NAME_OID, UTF8_STRING, b"one");
+        let two = attribute(COMMON_NAME_OID, UTF8_STRING, b"two");
+        let in_one_set = der_element(SET, &[one.clone(), two.clone()].concat());
         assert_eq!(common_name(&in_one_set), None);
-        let in_two_sets = [wrap(SET, &one), wrap(SET, &two)].concat();
+        let in_two_sets = [der_element(SET, &one), der_element(SET, &two)].concat();
         assert_eq!(common_name(&in_two_sets), None);
         let with_other = [one, attribute(&[0x55, 4, 10], UTF8_STRING, b"two")].concat();
-        assert_eq!(common_name(&wrap(SET, &with_other)), Some("one"));
-        let universal = attribute(COMMON_NAME, 0x1c, b"one");
-        assert_eq!(common_name(&wrap(SET, &universal)), None);
-        let no_text = attribute(COMMON_NAME, UTF8_STRING, &[0xff]);
-        assert_eq!(common_name(&wrap(SET, &no_text)), None);
+        assert_eq!(common_name(&der_element(SET, &with_other)), Some("one"));
+        let universal = attribute(COMMON_NAME_OID, 0x1c, b"one");
+        assert_eq!(common_name(&der_element(SET, &universal)), None);
+        let invalid_utf8 = attribute(COMMON_NAME_OID, UTF8_STRING, &[0xff]);
+        assert_eq!(common_name(&der_element(SET, &invalid_utf8)), None);
     }
 
     #[test]
-    fn a_cut_subject_has_no_name() {
-        let whole = wrap(SET, &attribute(COMMON_NAME, UTF8_STRING, &[b'x'; 300]));
-        assert!(common_name(&whole).is_some());
-        for length in 0..whole.len() {
-            assert_eq!(common_name(&whole[..length]), None);
+    fn truncated_subject_has_no_name() {
+        let subject = der_element(SET, &attribute(COMMON_NAME_OID, UTF8_STRING, &[b'x'; 300]));
+        assert!(common_name(&subject).is_some());
+        for length in 0..subject.len() {
+            assert_eq!(common_name(&subject[..length]), None);
         }
     }
 
     proptest! {
         #[test]
-        fn no_subject_is_too_odd(subject in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_subject_does_not_panic(subject in proptest::collection::vec(any::<u8>(), 0..40)) {
             let _ = common_name(&subject);
         }
     }

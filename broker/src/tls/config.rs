@@ -1,22 +1,22 @@
-//! Who a listener shows itself to be, and whom it asks the same.
+//! TLS settings of a client listener: its own certificate and its policy for client certificates.
 
 use std::path::{Path, PathBuf};
 
-/// PEM files.
+/// A listener's TLS settings. All paths name PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// The listener's certificate, and those between it and its authority.
+    /// The listener's certificate, followed by any intermediate certificates.
     pub cert: PathBuf,
     pub key: PathBuf,
     pub min_version: TlsVersion,
     pub client_certificates: ClientCertificates,
 }
 
-/// Whether clients show certificates.
+/// Whether clients must present a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientCertificates {
-    NotAsked,
-    /// A client may show none; one that it shows has to be right.
+    NotRequested,
+    /// A client may omit the certificate, but one that it presents must be valid.
     Optional {
         ca: PathBuf,
     },
@@ -32,10 +32,10 @@ pub enum TlsVersion {
 }
 
 impl ClientCertificates {
-    /// The authorities that may have signed them.
+    /// The file of CA certificates against which client certificates are verified.
     pub fn ca(&self) -> Option<&Path> {
         match self {
-            Self::NotAsked => None,
+            Self::NotRequested => None,
             Self::Optional { ca } | Self::Required { ca } => Some(ca),
         }
     }

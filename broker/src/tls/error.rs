@@ -1,4 +1,4 @@
-//! Why a listener's certificates are of no use.
+//! Errors from loading a listener's certificate, private key or client CA file.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,22 +10,22 @@ use thiserror::Error;
 pub enum CertificateError {
     #[error("{} cannot be read: {source}", file.display())]
     Read { file: PathBuf, source: io::Error },
-    #[error("{} is no PEM file: {why}; it has lines like `-----BEGIN CERTIFICATE-----`", file.display())]
-    Pem { file: PathBuf, why: pem::Error },
-    #[error("{} has no certificate; is it the file of the key?", file.display())]
+    #[error("{} is not valid PEM: {cause}; expected lines like `-----BEGIN CERTIFICATE-----`", file.display())]
+    Pem { file: PathBuf, cause: pem::Error },
+    #[error("{} contains no certificate; check that it is not the key file", file.display())]
     NoCertificate { file: PathBuf },
-    #[error("{} has no private key; it has to be PKCS#8, PKCS#1 or SEC1, without a password", file.display())]
+    #[error("{} contains no private key; expected unencrypted PKCS#8, PKCS#1 or SEC1", file.display())]
     NoKey { file: PathBuf },
-    #[error("the key in {} is not that of the first certificate in {}", key.display(), cert.display())]
-    OtherKey { cert: PathBuf, key: PathBuf },
-    #[error("{} and {} cannot be used: {why}", cert.display(), key.display())]
+    #[error("the key in {} does not match the first certificate in {}", key.display(), cert.display())]
+    KeyMismatch { cert: PathBuf, key: PathBuf },
+    #[error("{} and {} cannot be used: {cause}", cert.display(), key.display())]
     Unusable {
         cert: PathBuf,
         key: PathBuf,
-        why: rustls::Error,
+        cause: rustls::Error,
     },
-    #[error("{} has a certificate that is no authority's: {why}", file.display())]
-    Authority { file: PathBuf, why: String },
-    #[error("TLS cannot be set up: {0}")]
+    #[error("{} contains an invalid CA certificate: {cause}", file.display())]
+    InvalidCa { file: PathBuf, cause: String },
+    #[error("failed to configure TLS: {0}")]
     Tls(#[from] rustls::Error),
 }

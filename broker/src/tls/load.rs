@@ -1,4 +1,4 @@
-//! From PEM files to what the handshakes of a listener need.
+//! Builds a listener's rustls server configuration from its PEM files.
 
 use std::fs;
 use std::path::Path;
@@ -16,110 +16,110 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::config::{ClientCertificates, TlsConfig, TlsVersion};
 use super::error::CertificateError;
 
-/// What clients may ask for by name (RFC 7301); a client that asks for nothing gets
-/// MQTT too.
-const ALPN: &[u8] = b"mqtt";
-/// What browsers ask for before a WebSocket.
-const ALPN_OF_WEBSOCKET: &[u8] = b"http/1.1";
+/// The ALPN protocol name for MQTT (RFC 7301). Clients that do not use ALPN are served too.
+const ALPN_MQTT: &[u8] = b"mqtt";
+/// The ALPN protocol that browsers offer for a WebSocket upgrade.
+const ALPN_WEBSOCKET: &[u8] = b"http/1.1";
 
-const BOTH_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
-const ONLY_1_3: &[&SupportedProtocolVersion] = &[&TLS13];
+const TLS_1_2_AND_1_3: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
+const TLS_1_3_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
 
-/// Reads all files of a listener. `has_websocket` says what is spoken inside.
+/// Reads a listener's certificate, key and CA files. `has_websocket` adds HTTP/1.1 to the ALPN
+/// protocols.
 pub(crate) fn load(
     config: &TlsConfig,
     has_websocket: bool,
 ) -> Result<Arc<ServerConfig>, CertificateError> {
-    let chain = certificates(&config.cert)?;
-    let key = private_key(&config.key)?;
+    let chain = read_certificates(&config.cert)?;
+    let key = read_private_key(&config.key)?;
     let provider = Arc::new(default_provider());
     let versions = match config.min_version {
-        TlsVersion::V1_2 => BOTH_VERSIONS,
-        TlsVersion::V1_3 => ONLY_1_3,
+        TlsVersion::V1_2 => TLS_1_2_AND_1_3,
+        TlsVersion::V1_3 => TLS_1_3_ONLY,
     };
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)?;
-    let asks_clients = config.client_certificates.ca().is_some();
+    let verifies_clients = config.client_certificates.ca().is_some();
     let builder = match client_verifier(&config.client_certificates, provider)? {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
     let mut tls = builder
         .with_single_cert(chain, key)
-        .map_err(|why| unusable(config, why))?;
-    tls.alpn_protocols = vec![ALPN.to_vec()];
+        .map_err(|cause| key_pair_error(config, cause))?;
+    tls.alpn_protocols = vec![ALPN_MQTT.to_vec()];
     if has_websocket {
-        tls.alpn_protocols.push(ALPN_OF_WEBSOCKET.to_vec());
+        tls.alpn_protocols.push(ALPN_WEBSOCKET.to_vec());
     }
     tls.session_storage = Arc::new(NoServerSessionStorage {});
-    if asks_clients {
-        // A resumed session would not show its certificate again: one that has run
-        // out, or whose authority is no longer trusted, would go on for hours.
+    if verifies_clients {
+        // Disable resumption: a resumed session does not present its certificate again, so an
+        // expired or no longer trusted one would keep working for hours.
         tls.send_tls13_tickets = 0;
     } else {
-        // When all clients come back at once, this halves the work, and nothing is
-        // kept for it here.
+        // Session tickets halve the handshake work when many clients reconnect at once, and need no
+        // per-session state on the server.
         tls.ticketer = Ticketer::new()?;
     }
     Ok(Arc::new(tls))
 }
 
-fn unusable(config: &TlsConfig, why: rustls::Error) -> CertificateError {
+fn key_pair_error(config: &TlsConfig, cause: rustls::Error) -> CertificateError {
     let (cert, key) = (config.cert.clone(), config.key.clone());
-    match why {
+    match cause {
         rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-            CertificateError::OtherKey { cert, key }
+            CertificateError::KeyMismatch { cert, key }
         }
-        why => CertificateError::Unusable { cert, key, why },
+        cause => CertificateError::Unusable { cert, key, cause },
     }
 }
 
 fn client_verifier(
-    asked: &ClientCertificates,
+    policy: &ClientCertificates,
     provider: Arc<CryptoProvider>,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, CertificateError> {
-    let Some(ca) = asked.ca() else {
+    let Some(ca) = policy.ca() else {
         return Ok(None);
     };
-    let refused = |why: String| CertificateError::Authority {
+    let invalid_ca = |cause: String| CertificateError::InvalidCa {
         file: ca.to_owned(),
-        why,
+        cause,
     };
     let mut roots = RootCertStore::empty();
-    for authority in certificates(ca)? {
+    for certificate in read_certificates(ca)? {
         roots
-            .add(authority)
-            .map_err(|error| refused(error.to_string()))?;
+            .add(certificate)
+            .map_err(|error| invalid_ca(error.to_string()))?;
     }
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    let builder = match asked {
+    let builder = match policy {
         ClientCertificates::Optional { .. } => builder.allow_unauthenticated(),
-        ClientCertificates::NotAsked | ClientCertificates::Required { .. } => builder,
+        ClientCertificates::NotRequested | ClientCertificates::Required { .. } => builder,
     };
     let verifier = builder
         .build()
-        .map_err(|error| refused(error.to_string()))?;
+        .map_err(|error| invalid_ca(error.to_string()))?;
     Ok(Some(verifier))
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let bytes = read(file)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let found = found.map_err(|why| not_pem(file, why))?;
-    if found.is_empty() {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+    let certificates = certificates.map_err(|cause| pem_error(file, cause))?;
+    if certificates.is_empty() {
         let file = file.to_owned();
         return Err(CertificateError::NoCertificate { file });
     }
-    Ok(found)
+    Ok(certificates)
 }
 
-fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
+fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
     let bytes = read(file)?;
-    PrivateKeyDer::from_pem_slice(&bytes).map_err(|why| match why {
+    PrivateKeyDer::from_pem_slice(&bytes).map_err(|cause| match cause {
         pem::Error::NoItemsFound => CertificateError::NoKey {
             file: file.to_owned(),
         },
-        why => not_pem(file, why),
+        cause => pem_error(file, cause),
     })
 }
 
@@ -130,9 +130,9 @@ fn read(file: &Path) -> Result<Vec<u8>, CertificateError> {
     })
 }
 
-fn not_pem(file: &Path, why: pem::Error) -> CertificateError {
+fn pem_error(file: &Path, cause: pem::Error) -> CertificateError {
     CertificateError::Pem {
         file: file.to_owned(),
-        why,
+        cause,
     }
 }

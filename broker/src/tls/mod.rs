@@ -1,4 +1,7 @@
-//! TLS of listeners: their certificates, and those of clients.
+//! TLS for client listeners: server certificates and client certificate verification.
+//!
+//! `config` holds the settings, `load` turns them into a rustls configuration, `reloadable`
+//! replaces it at run time, and `client_names` extracts the names from a client's certificate.
 
 mod client_names;
 mod config;

@@ -1,4 +1,4 @@
-//! A listener's certificates, which may be replaced while it serves.
+//! A listener's TLS configuration, which can be reloaded from its files while the listener runs.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -25,22 +25,22 @@ impl ReloadableTls {
         })
     }
 
-    /// For a new connection; those that are there keep what they began with.
+    /// The configuration for new connections. Existing connections keep the one they started with.
     pub(crate) fn current(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.lock())
     }
 
-    /// What the files hold now. It is used after [`Self::replace`] alone.
-    pub(crate) fn read_again(&self) -> Result<Arc<ServerConfig>, CertificateError> {
+    /// Reads the files again. The result takes effect only when passed to [`Self::replace`].
+    pub(crate) fn load_from_files(&self) -> Result<Arc<ServerConfig>, CertificateError> {
         load(&self.config, self.has_websocket)
     }
 
-    pub(crate) fn replace(&self, with: Arc<ServerConfig>) {
-        *self.lock() = with;
+    pub(crate) fn replace(&self, new_config: Arc<ServerConfig>) {
+        *self.lock() = new_config;
     }
 
     fn lock(&self) -> MutexGuard<'_, Arc<ServerConfig>> {
-        // Nothing panics while it is held.
+        // Poisoning can be ignored: nothing panics while holding the lock.
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

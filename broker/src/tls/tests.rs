@@ -1,4 +1,4 @@
-//! What is wrong with a file is said with its name.
+//! Tests of loading a listener's TLS files. Every error must name the offending file.
 
 use std::path::PathBuf;
 
@@ -8,42 +8,42 @@ use tempfile::TempDir;
 use super::load::load;
 use super::*;
 
-struct Files {
-    folder: TempDir,
+struct TlsFiles {
+    dir: TempDir,
     config: TlsConfig,
 }
 
-impl Files {
-    fn good() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+impl TlsFiles {
+    fn valid() -> Self {
+        let dir = tempfile::tempdir().unwrap();
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec!["broker".to_owned()]).unwrap();
         let certificate = params.self_signed(&key).unwrap();
         let config = TlsConfig {
-            cert: folder.path().join("server.pem"),
-            key: folder.path().join("server.key"),
+            cert: dir.path().join("server.pem"),
+            key: dir.path().join("server.key"),
             min_version: TlsVersion::V1_2,
-            client_certificates: ClientCertificates::NotAsked,
+            client_certificates: ClientCertificates::NotRequested,
         };
         std::fs::write(&config.cert, certificate.pem()).unwrap();
         std::fs::write(&config.key, key.serialize_pem()).unwrap();
-        Self { folder, config }
+        Self { dir, config }
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
-        let file = self.folder.path().join(name);
+        let file = self.dir.path().join(name);
         std::fs::write(&file, text).unwrap();
         file
     }
 
-    fn error(&self) -> String {
+    fn load_error(&self) -> String {
         load(&self.config, false).unwrap_err().to_string()
     }
 }
 
 #[test]
-fn good_files_are_loaded() {
-    let mut files = Files::good();
+fn valid_files_set_alpn_and_session_tickets() {
+    let mut files = TlsFiles::valid();
     let tls = load(&files.config, false).unwrap();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec()]);
     assert!(tls.ticketer.enabled());
@@ -56,56 +56,62 @@ fn good_files_are_loaded() {
 }
 
 #[test]
-fn bad_files_are_named() {
-    let files = Files::good();
+fn errors_name_the_invalid_file() {
+    let files = TlsFiles::valid();
     files.write("server.pem", "-----BEGIN CERTIFICATE-----\n***\n");
     assert!(
-        files.error().contains("server.pem is no PEM file"),
+        files.load_error().contains("server.pem is not valid PEM"),
         "{}",
-        files.error()
+        files.load_error()
     );
     files.write("server.pem", "");
     assert!(
-        files.error().contains("server.pem has no certificate"),
+        files
+            .load_error()
+            .contains("server.pem contains no certificate"),
         "{}",
-        files.error()
+        files.load_error()
     );
 
-    let files = Files::good();
+    let files = TlsFiles::valid();
     files.write("server.key", "nothing");
     assert!(
-        files.error().contains("server.key has no private key"),
+        files
+            .load_error()
+            .contains("server.key contains no private key"),
         "{}",
-        files.error()
+        files.load_error()
     );
     files.write("server.key", &KeyPair::generate().unwrap().serialize_pem());
     assert!(
-        files.error().contains("server.key is not that of"),
+        files.load_error().contains("server.key does not match"),
         "{}",
-        files.error()
+        files.load_error()
     );
     std::fs::remove_file(&files.config.key).unwrap();
     assert!(
-        files.error().contains("server.key cannot be read"),
+        files.load_error().contains("server.key cannot be read"),
         "{}",
-        files.error()
+        files.load_error()
     );
 
-    let mut files = Files::good();
+    let mut files = TlsFiles::valid();
     let ca = files.write("ca.pem", "");
     files.config.client_certificates = ClientCertificates::Required { ca };
     assert!(
-        files.error().contains("ca.pem has no certificate"),
+        files
+            .load_error()
+            .contains("ca.pem contains no certificate"),
         "{}",
-        files.error()
+        files.load_error()
     );
     let text = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     files.write("ca.pem", text);
     assert!(
         files
-            .error()
-            .contains("ca.pem has a certificate that is no"),
+            .load_error()
+            .contains("ca.pem contains an invalid CA certificate"),
         "{}",
-        files.error()
+        files.load_error()
     );
 }

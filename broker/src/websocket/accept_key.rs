@@ -1,17 +1,18 @@
-//! The proof that a server has understood the upgrade (RFC 6455, 4.2.2).
+//! Computes `Sec-WebSocket-Accept`, which shows that the server understood the upgrade request (RFC
+//! 6455, 4.2.2).
 
 use data_encoding::BASE64;
 use ring::digest;
 
-/// Follows the client's key; no secret, the standard names it.
-const SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+/// The constant that RFC 6455 appends to the client's key. It is not a secret.
+const WEBSOCKET_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// What the server answers to the key as it stands in the request. SHA-1 guards
-/// nothing here: it only shows that no other protocol answers by chance.
+/// Returns the accept value for the base64 text of `Sec-WebSocket-Key`. SHA-1 provides no security
+/// here: it only rules out another protocol responding correctly by chance.
 pub(super) fn accept_key(key: &[u8]) -> String {
     let mut context = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
     context.update(key);
-    context.update(SUFFIX);
+    context.update(WEBSOCKET_GUID);
     BASE64.encode(context.finish().as_ref())
 }
 
@@ -20,8 +21,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_as_the_example_of_the_standard() {
-        let answer = accept_key(b"dGhlIHNhbXBsZSBub25jZQ==");
-        assert_eq!(answer, "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+    fn matches_rfc_6455_example() {
+        let accept = accept_key(b"dGhlIHNhbXBsZSBub25jZQ==");
+        assert_eq!(accept, "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
 }

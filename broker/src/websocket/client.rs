@@ -1,4 +1,4 @@
-//! The client's part of the opening (RFC 6455, 4.1).
+//! Client side of the WebSocket opening handshake (RFC 6455, 4.1).
 
 use data_encoding::BASE64;
 use thiserror::Error;
@@ -8,31 +8,31 @@ use super::http_head::{Head, HeadError};
 use super::request_target;
 use super::subprotocol::Subprotocol;
 
-/// Why there is no connection after all.
+/// Why the client's handshake failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ClientError {
-    #[error("the host has characters that can't stand in a request")]
+    #[error("the host is empty or contains characters that are not allowed in an HTTP request")]
     Host,
-    #[error("the path does not begin with `/`")]
+    #[error("the path must start with `/`")]
     Path,
     #[error(transparent)]
     Head(#[from] HeadError),
-    #[error("the response does not begin with a line like `HTTP/1.1 101`")]
+    #[error("invalid status line in the response; expected `HTTP/1.1 101`")]
     StatusLine,
-    #[error("the server refused to upgrade, with the status {0}")]
+    #[error("the server refused the upgrade with status {0}")]
     Refused(u16),
-    #[error("the response does not say `Upgrade: websocket` and `Connection: upgrade`")]
+    #[error("the response lacks `Upgrade: websocket` or `Connection: upgrade`")]
     NoUpgrade,
-    #[error("Sec-WebSocket-Accept does not answer the key of this request")]
+    #[error("Sec-WebSocket-Accept does not match the request's key")]
     Accept,
-    #[error("the server uses an extension that was not offered")]
+    #[error("the server selected an extension that was not offered")]
     Extension,
-    #[error("the server did not choose the subprotocol `mqtt`")]
+    #[error("the server did not select the `mqtt` subprotocol")]
     Subprotocol,
 }
 
-/// The request for MQTT at a path, which is not encoded yet. The key is random,
-/// and another one for each connection.
+/// Builds an upgrade request for MQTT. `path` is percent-encoded by this function. `key` must be
+/// random and new for each connection.
 pub fn request(host: &str, path: &str, key: [u8; 16]) -> Result<Vec<u8>, ClientError> {
     if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(ClientError::Host);
@@ -55,17 +55,17 @@ pub fn request(host: &str, path: &str, key: [u8; 16]) -> Result<Vec<u8>, ClientE
     Ok(request.into_bytes())
 }
 
-/// Judges the response from all bytes that the server has sent so far: `None` until
-/// it is all there, then its length. What follows are frames.
+/// Validates the response, given all bytes received so far. Returns `None` until it is complete,
+/// and then its length. Frames follow it.
 pub fn check_response(input: &[u8], key: [u8; 16]) -> Result<Option<usize>, ClientError> {
     let Some(head) = Head::parse(input)? else {
         return Ok(None);
     };
-    match status(head.start_line).ok_or(ClientError::StatusLine)? {
+    match parse_status(head.start_line).ok_or(ClientError::StatusLine)? {
         101 => {}
         other => return Err(ClientError::Refused(other)),
     }
-    if !head.lists("Upgrade", "websocket") || !head.lists("Connection", "upgrade") {
+    if !head.list_contains("Upgrade", "websocket") || !head.list_contains("Connection", "upgrade") {
         return Err(ClientError::NoUpgrade);
     }
     let expected = accept_key(BASE64.encode(&key).as_bytes());
@@ -79,18 +79,18 @@ pub fn check_response(input: &[u8], key: [u8; 16]) -> Result<Option<usize>, Clie
     if protocol != Some(Subprotocol::Mqtt.as_str().as_bytes()) {
         return Err(ClientError::Subprotocol);
     }
-    Ok(Some(head.bytes))
+    Ok(Some(head.len))
 }
 
-/// Of `HTTP/1.1 101 Whatever`.
-fn status(line: &[u8]) -> Option<u16> {
+/// Parses the status code from a line such as `HTTP/1.1 101 Switching Protocols`.
+fn parse_status(line: &[u8]) -> Option<u16> {
     let rest = line.strip_prefix(b"HTTP/1.1 ")?;
-    let (number, phrase) = rest.split_at_checked(3)?;
-    let ends = phrase.is_empty() || phrase.starts_with(b" ");
-    if !ends || !number.iter().all(u8::is_ascii_digit) {
+    let (code, phrase) = rest.split_at_checked(3)?;
+    let is_delimited = phrase.is_empty() || phrase.starts_with(b" ");
+    if !is_delimited || !code.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    std::str::from_utf8(number).ok()?.parse().ok()
+    std::str::from_utf8(code).ok()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -1,3 +1,5 @@
+//! Tests of the client side of the WebSocket opening handshake.
+
 use super::*;
 
 const KEY: [u8; 16] = *b"the sample nonce";
@@ -14,7 +16,7 @@ fn response(lines: &[&str]) -> Vec<u8> {
 }
 
 #[test]
-fn asks_for_mqtt() {
+fn request_offers_mqtt_and_encodes_path() {
     let expected = "GET /mqtt/%C3%A9%3F HTTP/1.1\r\n\
         Host: broker.example:8083\r\n\
         Upgrade: websocket\r\n\
@@ -27,7 +29,7 @@ fn asks_for_mqtt() {
 }
 
 #[test]
-fn asks_no_host_that_breaks_the_request() {
+fn request_rejects_invalid_host_or_path() {
     for host in ["", "a\r\nX: y", "a b", "é"] {
         assert_eq!(request(host, "/", KEY), Err(ClientError::Host), "{host}");
     }
@@ -37,7 +39,7 @@ fn asks_no_host_that_breaks_the_request() {
 }
 
 #[test]
-fn takes_the_response_of_the_standard() {
+fn accepts_rfc_6455_example_response() {
     let head = response(&RESPONSE);
     let input = [head.as_slice(), b"\x82\x00"].concat();
     assert_eq!(check_response(&input, KEY), Ok(Some(head.len())));
@@ -47,9 +49,9 @@ fn takes_the_response_of_the_standard() {
 }
 
 #[test]
-fn refuses_other_responses() {
+fn rejects_invalid_responses() {
     use ClientError as E;
-    let table = [
+    let cases = [
         (0, "HTTP/1.1 404 Not Found", E::Refused(404)),
         (0, "HTTP/1.1 200", E::Refused(200)),
         (0, "HTTP/1.0 101 Switching Protocols", E::StatusLine),
@@ -78,9 +80,9 @@ fn refuses_other_responses() {
             E::Head(HeadError::Duplicate("Sec-WebSocket-Accept")),
         ),
     ];
-    for (at, line, error) in table {
+    for (line_index, line, error) in cases {
         let mut lines = RESPONSE;
-        lines[at] = line;
+        lines[line_index] = line;
         assert_eq!(check_response(&response(&lines), KEY), Err(error), "{line}");
     }
     let other_key = [0; 16];

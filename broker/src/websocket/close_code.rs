@@ -1,8 +1,8 @@
-//! Why an end closes the connection, as a number (RFC 6455, 7.4).
+//! Status codes of WebSocket close frames (RFC 6455, 7.4).
 
 use std::fmt;
 
-/// A code that may stand in a close frame.
+/// A status code that is valid in a close frame.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct CloseCode(u16);
 
@@ -16,12 +16,12 @@ impl CloseCode {
     pub const TOO_BIG: Self = Self(1009);
     pub const INTERNAL_ERROR: Self = Self(1011);
 
-    /// `None` for a number that must not be sent: one without a meaning yet, or
-    /// one that only says how a connection ended without a close frame.
+    /// Returns `None` for a code that must not be sent: one that is unassigned, or reserved for
+    /// reporting locally how a connection ended.
     pub fn new(number: u16) -> Option<Self> {
         let registered = matches!(number, 1000..=1003 | 1007..=1014);
-        let of_libraries_and_applications = (3000..=4999).contains(&number);
-        (registered || of_libraries_and_applications).then_some(Self(number))
+        let application_defined = (3000..=4999).contains(&number);
+        (registered || application_defined).then_some(Self(number))
     }
 
     pub fn number(self) -> u16 {
@@ -46,24 +46,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_may_be_sent_is_a_code() {
-        let may = [
+    fn only_sendable_codes_are_accepted() {
+        let valid = [
             1000, 1001, 1002, 1003, 1007, 1008, 1009, 1010, 1011, 1012, 1013, 1014, 3000, 3999,
             4000, 4999,
         ];
-        let must_not = [
+        let invalid = [
             0, 1, 999, 1004, 1005, 1006, 1015, 1016, 1100, 2000, 2999, 5000, 65_535,
         ];
-        for number in may {
+        for number in valid {
             assert_eq!(CloseCode::new(number).map(CloseCode::number), Some(number));
         }
-        for number in must_not {
+        for number in invalid {
             assert_eq!(CloseCode::new(number), None, "{number}");
         }
     }
 
     #[test]
-    fn the_named_codes_may_be_sent() {
+    fn named_codes_are_valid() {
         for code in [
             CloseCode::NORMAL,
             CloseCode::GOING_AWAY,

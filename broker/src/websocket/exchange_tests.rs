@@ -1,4 +1,5 @@
-//! Both ends of this module against each other.
+//! Runs the WebSocket client and server against each other in memory: handshake, data, ping and
+//! close.
 
 use super::close_code::CloseCode;
 use super::frame::{Opcode, Role};
@@ -8,20 +9,20 @@ use super::reader::{Event, Reader};
 use super::{client, writer};
 
 const NONCE: [u8; 16] = [7; 16];
-const KEY: [u8; 4] = [1, 2, 3, 4];
+const MASK_KEY: [u8; 4] = [1, 2, 3, 4];
 
 #[test]
-fn a_client_and_a_server_understand_each_other() {
+fn client_and_server_interoperate() {
     let mut to_server = client::request("broker", "/m qtt", NONCE).unwrap();
-    put_masked(&mut to_server, Opcode::Binary, b"CONNECT");
-    put_masked(&mut to_server, Opcode::Ping, b"?");
-    put_masked(&mut to_server, Opcode::Close, &close_normally());
+    push_masked_frame(&mut to_server, Opcode::Binary, b"CONNECT");
+    push_masked_frame(&mut to_server, Opcode::Ping, b"?");
+    push_masked_frame(&mut to_server, Opcode::Close, &normal_close_payload());
 
     let Handshake::Accepted {
         consumed, response, ..
     } = handshake::accept(&to_server, "/m qtt")
     else {
-        panic!("refused");
+        panic!("handshake was not accepted");
     };
     let mut to_client = response;
     let data = serve(&mut to_server[consumed..], &mut to_client);
@@ -30,25 +31,25 @@ fn a_client_and_a_server_understand_each_other() {
     let consumed = client::check_response(&to_client, NONCE).unwrap().unwrap();
     let mut reader = Reader::new(Role::Client, 100);
     let frames = &mut to_client[consumed..];
-    let (pong, event) = reader.read(frames).unwrap();
+    let (pong_len, event) = reader.read(frames).unwrap();
     assert_eq!(event, Event::Pong);
-    let (close, event) = reader.read(&mut frames[pong..]).unwrap();
+    let (close_len, event) = reader.read(&mut frames[pong_len..]).unwrap();
     assert_eq!(event, Event::Close(Some(CloseCode::NORMAL)));
-    assert_eq!(pong + close, frames.len());
+    assert_eq!(pong_len + close_len, frames.len());
 }
 
-fn close_normally() -> Vec<u8> {
+fn normal_close_payload() -> Vec<u8> {
     writer::close_payload(Some(CloseCode::NORMAL), "done")
 }
 
-fn put_masked(out: &mut Vec<u8>, opcode: Opcode, payload: &[u8]) {
-    out.extend_from_slice(writer::client_header(opcode, payload.len(), KEY).as_slice());
-    let from = out.len();
+fn push_masked_frame(out: &mut Vec<u8>, opcode: Opcode, payload: &[u8]) {
+    out.extend_from_slice(writer::client_header(opcode, payload.len(), MASK_KEY).as_slice());
+    let payload_start = out.len();
     out.extend_from_slice(payload);
-    Mask::new(KEY).apply(&mut out[from..]);
+    Mask::new(MASK_KEY).apply(&mut out[payload_start..]);
 }
 
-/// What a driver does: answers what asks for an answer, and passes data on.
+/// A minimal server loop: answers ping and close frames, and returns the data received.
 fn serve(mut input: &mut [u8], out: &mut Vec<u8>) -> Vec<u8> {
     let mut reader = Reader::new(Role::Server, 100);
     let mut data = Vec::new();

@@ -1,4 +1,4 @@
-//! The header of a frame (RFC 6455, 5.2).
+//! Encoding and validation of WebSocket frame headers (RFC 6455, 5.2).
 //!
 //! ```text
 //! fin rsv rsv rsv opcode(4) | masked length(7) | length: 0, 2 or 8 bytes | key: 0 or 4 bytes
@@ -11,18 +11,18 @@ use super::close_code::CloseCode;
 pub const MAX_HEADER_BYTES: usize = 14;
 pub const MAX_CONTROL_BYTES: usize = 125;
 
-const FIN: u8 = 0x80;
-const RESERVED: u8 = 0x70;
-const OPCODE: u8 = 0x0f;
-const MASKED: u8 = 0x80;
-const LENGTH: u8 = 0x7f;
+const FIN_BIT: u8 = 0x80;
+const RESERVED_BITS: u8 = 0x70;
+const OPCODE_BITS: u8 = 0x0f;
+const MASK_BIT: u8 = 0x80;
+const LENGTH_BITS: u8 = 0x7f;
 const LENGTH_IN_2_BYTES: u8 = 126;
 const LENGTH_IN_8_BYTES: u8 = 127;
 
-/// What a frame is for. Text is missing: MQTT is binary (MQTT-6.0.0-1).
+/// The frame type. Text is omitted because MQTT uses only binary frames (MQTT-6.0.0-1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Opcode {
-    /// A further part of a message that an earlier frame began.
+    /// Continues a message that an earlier frame started.
     Continuation = 0x0,
     Binary = 0x2,
     Close = 0x8,
@@ -45,54 +45,54 @@ pub struct Header {
     pub fin: bool,
     pub opcode: Opcode,
     pub payload_bytes: u64,
-    /// The key under which the payload is masked, in frames of clients.
+    /// The masking key, present only in frames sent by clients.
     pub key: Option<[u8; 4]>,
 }
 
-/// A header as it goes out.
+/// An encoded frame header.
 #[derive(Debug, Clone, Copy)]
 pub struct HeaderBytes {
     bytes: [u8; MAX_HEADER_BYTES],
     length: usize,
 }
 
-/// What the other end did wrong; the connection can't go on.
+/// A protocol violation by the peer. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum FrameError {
-    #[error("frames of a client must be masked, and this one is not")]
+    #[error("received an unmasked frame; client frames must be masked")]
     Unmasked,
-    #[error("frames of a server must not be masked, and this one is")]
+    #[error("received a masked frame; server frames must not be masked")]
     Masked,
-    #[error("a frame uses reserved bits, but no extension was agreed on")]
+    #[error("frame sets reserved bits, but no extension was negotiated")]
     ReservedBits,
-    #[error("the opcode {0:#x} of a frame is reserved")]
+    #[error("frame has reserved opcode {0:#x}")]
     ReservedOpcode(u8),
-    #[error("a text frame came, but MQTT travels in binary frames only")]
+    #[error("received a text frame; MQTT requires binary frames")]
     Text,
-    #[error("a control frame has more than {MAX_CONTROL_BYTES} bytes")]
+    #[error("control frame exceeds {MAX_CONTROL_BYTES} bytes")]
     ControlTooLong,
-    #[error("a control frame is fragmented")]
+    #[error("control frame is fragmented")]
     ControlFragmented,
-    #[error("the length of a frame takes more bytes than it needs")]
+    #[error("frame length is not minimally encoded")]
     LengthNotMinimal,
-    #[error("the length of a frame has more than 63 bits")]
+    #[error("frame length exceeds 63 bits")]
     LengthTooLarge,
-    #[error("a continuation frame came without a message that it continues")]
-    NothingToContinue,
-    #[error("a message began before the last frame of the message before it")]
+    #[error("continuation frame without a message in progress")]
+    UnexpectedContinuation,
+    #[error("new message started before the previous one finished")]
     MessageNotFinished,
-    #[error("a message of at least {bytes} bytes exceeds the limit of {limit}")]
+    #[error("message of at least {bytes} bytes exceeds the limit of {limit}")]
     MessageTooBig { bytes: u64, limit: u64 },
-    #[error("a close frame holds one byte, and a close code has two")]
-    CloseCodeCut,
-    #[error("a close frame has the code {0}, which must not be sent")]
+    #[error("close frame has a one-byte payload; a close code needs two")]
+    TruncatedCloseCode,
+    #[error("close frame has invalid code {0}")]
     CloseCode(u16),
-    #[error("the reason in a close frame is not UTF-8")]
+    #[error("close frame reason is not valid UTF-8")]
     CloseReason,
 }
 
 impl FrameError {
-    /// What to tell the other end.
+    /// The close code that reports this error to the peer.
     pub fn close_code(self) -> CloseCode {
         match self {
             Self::Text => CloseCode::UNSUPPORTED_DATA,
@@ -106,9 +106,9 @@ impl FrameError {
             | Self::ControlFragmented
             | Self::LengthNotMinimal
             | Self::LengthTooLarge
-            | Self::NothingToContinue
+            | Self::UnexpectedContinuation
             | Self::MessageNotFinished
-            | Self::CloseCodeCut
+            | Self::TruncatedCloseCode
             | Self::CloseCode(_) => CloseCode::PROTOCOL_ERROR,
         }
     }
@@ -119,7 +119,7 @@ impl Opcode {
         matches!(self, Self::Close | Self::Ping | Self::Pong)
     }
 
-    fn of_number(number: u8) -> Result<Self, FrameError> {
+    fn from_number(number: u8) -> Result<Self, FrameError> {
         match number {
             0x0 => Ok(Self::Continuation),
             0x1 => Err(FrameError::Text),
@@ -133,18 +133,17 @@ impl Opcode {
 }
 
 impl Header {
-    /// The header at the beginning of what was received, and its length; `None`
-    /// until all of it is there. What its first two bytes show to be wrong is
-    /// refused with them.
+    /// Decodes the header at the start of `input`, and returns it with its length, or `None` if it
+    /// is incomplete. Errors visible in the first two bytes are reported without waiting for more.
     ///
     /// `role` is the end that reads.
     pub fn decode(role: Role, input: &[u8]) -> Result<Option<(Self, usize)>, FrameError> {
         let [first, second, rest @ ..] = input else {
             return Ok(None);
         };
-        let (fin, opcode) = decode_first(*first)?;
-        let short_length = second & LENGTH;
-        check_mask(role, second & MASKED != 0)?;
+        let (fin, opcode) = decode_first_byte(*first)?;
+        let short_length = second & LENGTH_BITS;
+        check_mask(role, second & MASK_BIT != 0)?;
         check_control(fin, opcode, short_length)?;
         let Some((payload_bytes, rest)) = decode_length(short_length, rest)? else {
             return Ok(None);
@@ -168,21 +167,21 @@ impl Header {
             bytes: [0; MAX_HEADER_BYTES],
             length: 0,
         };
-        let masked = if self.key.is_some() { MASKED } else { 0 };
-        let first = self.opcode as u8 | if self.fin { FIN } else { 0 };
+        let masked = if self.key.is_some() { MASK_BIT } else { 0 };
+        let first = self.opcode as u8 | if self.fin { FIN_BIT } else { 0 };
         match self.payload_bytes {
-            length @ 0..=125 => out.put(&[first, masked | length as u8]),
+            length @ 0..=125 => out.append(&[first, masked | length as u8]),
             length @ 126..=0xffff => {
-                out.put(&[first, masked | LENGTH_IN_2_BYTES]);
-                out.put(&(length as u16).to_be_bytes());
+                out.append(&[first, masked | LENGTH_IN_2_BYTES]);
+                out.append(&(length as u16).to_be_bytes());
             }
             length => {
-                out.put(&[first, masked | LENGTH_IN_8_BYTES]);
-                out.put(&length.to_be_bytes());
+                out.append(&[first, masked | LENGTH_IN_8_BYTES]);
+                out.append(&length.to_be_bytes());
             }
         }
         if let Some(key) = self.key {
-            out.put(&key);
+            out.append(&key);
         }
         out
     }
@@ -193,7 +192,7 @@ impl HeaderBytes {
         &self.bytes[..self.length]
     }
 
-    fn put(&mut self, bytes: &[u8]) {
+    fn append(&mut self, bytes: &[u8]) {
         self.bytes[self.length..self.length + bytes.len()].copy_from_slice(bytes);
         self.length += bytes.len();
     }
@@ -205,11 +204,14 @@ impl AsRef<[u8]> for HeaderBytes {
     }
 }
 
-fn decode_first(byte: u8) -> Result<(bool, Opcode), FrameError> {
-    if byte & RESERVED != 0 {
+fn decode_first_byte(byte: u8) -> Result<(bool, Opcode), FrameError> {
+    if byte & RESERVED_BITS != 0 {
         return Err(FrameError::ReservedBits);
     }
-    Ok((byte & FIN != 0, Opcode::of_number(byte & OPCODE)?))
+    Ok((
+        byte & FIN_BIT != 0,
+        Opcode::from_number(byte & OPCODE_BITS)?,
+    ))
 }
 
 fn check_mask(role: Role, masked: bool) -> Result<(), FrameError> {
@@ -233,9 +235,9 @@ fn check_control(fin: bool, opcode: Opcode, short_length: u8) -> Result<(), Fram
     Ok(())
 }
 
-/// The length and what follows it, `None` when it is not all there.
+/// Returns the payload length and the bytes after it, or `None` if the length is incomplete.
 fn decode_length(short_length: u8, rest: &[u8]) -> Result<Option<(u64, &[u8])>, FrameError> {
-    let (length, least, rest) = match short_length {
+    let (length, min_length, rest) = match short_length {
         LENGTH_IN_2_BYTES => match rest.split_first_chunk() {
             Some((bytes, rest)) => (u64::from(u16::from_be_bytes(*bytes)), 126, rest),
             None => return Ok(None),
@@ -246,7 +248,7 @@ fn decode_length(short_length: u8, rest: &[u8]) -> Result<Option<(u64, &[u8])>, 
         },
         short => (u64::from(short), 0, rest),
     };
-    if length < least {
+    if length < min_length {
         return Err(FrameError::LengthNotMinimal);
     }
     if length > i64::MAX as u64 {

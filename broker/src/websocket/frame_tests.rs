@@ -1,8 +1,10 @@
+//! Tests of WebSocket frame header encoding, decoding and validation.
+
 use proptest::prelude::*;
 
 use super::*;
 
-const KEY: [u8; 4] = [1, 2, 3, 4];
+const MASK_KEY: [u8; 4] = [1, 2, 3, 4];
 
 fn header(fin: bool, opcode: Opcode, payload_bytes: u64, key: Option<[u8; 4]>) -> Header {
     Header {
@@ -14,46 +16,46 @@ fn header(fin: bool, opcode: Opcode, payload_bytes: u64, key: Option<[u8; 4]>) -
 }
 
 #[test]
-fn reads_what_clients_may_send() {
+fn decodes_valid_client_headers() {
     use Opcode::*;
-    let table: [(&[u8], Header); 8] = [
+    let cases: [(&[u8], Header); 8] = [
         (
             b"\x82\x80\x01\x02\x03\x04",
-            header(true, Binary, 0, Some(KEY)),
+            header(true, Binary, 0, Some(MASK_KEY)),
         ),
         (
             b"\x02\xfd\x01\x02\x03\x04",
-            header(false, Binary, 125, Some(KEY)),
+            header(false, Binary, 125, Some(MASK_KEY)),
         ),
         (
             b"\x80\xfe\x00\x7e\x01\x02\x03\x04",
-            header(true, Continuation, 126, Some(KEY)),
+            header(true, Continuation, 126, Some(MASK_KEY)),
         ),
         (
             b"\x00\xfe\xff\xff\x01\x02\x03\x04",
-            header(false, Continuation, 65_535, Some(KEY)),
+            header(false, Continuation, 65_535, Some(MASK_KEY)),
         ),
         (
             b"\x82\xff\x00\x00\x00\x00\x00\x01\x00\x00\x01\x02\x03\x04",
-            header(true, Binary, 65_536, Some(KEY)),
+            header(true, Binary, 65_536, Some(MASK_KEY)),
         ),
         (
             b"\x82\xff\x7f\xff\xff\xff\xff\xff\xff\xff\x01\x02\x03\x04",
-            header(true, Binary, i64::MAX as u64, Some(KEY)),
+            header(true, Binary, i64::MAX as u64, Some(MASK_KEY)),
         ),
         (
             b"\x89\xfd\x01\x02\x03\x04",
-            header(true, Ping, 125, Some(KEY)),
+            header(true, Ping, 125, Some(MASK_KEY)),
         ),
         (
             b"\x88\x82\x01\x02\x03\x04",
-            header(true, Close, 2, Some(KEY)),
+            header(true, Close, 2, Some(MASK_KEY)),
         ),
     ];
-    for (bytes, expected) in table {
-        let followed = [bytes, b"payload"].concat();
+    for (bytes, expected) in cases {
+        let with_payload = [bytes, b"payload"].concat();
         assert_eq!(
-            Header::decode(Role::Server, &followed),
+            Header::decode(Role::Server, &with_payload),
             Ok(Some((expected, bytes.len())))
         );
         for end in 0..bytes.len() {
@@ -63,8 +65,8 @@ fn reads_what_clients_may_send() {
 }
 
 #[test]
-fn reads_what_servers_may_send() {
-    let table: [(&[u8], Header); 3] = [
+fn decodes_valid_server_headers() {
+    let cases: [(&[u8], Header); 3] = [
         (b"\x82\x00", header(true, Opcode::Binary, 0, None)),
         (b"\x8a\x7d", header(true, Opcode::Pong, 125, None)),
         (
@@ -72,7 +74,7 @@ fn reads_what_servers_may_send() {
             header(false, Opcode::Binary, 126, None),
         ),
     ];
-    for (bytes, expected) in table {
+    for (bytes, expected) in cases {
         assert_eq!(
             Header::decode(Role::Client, bytes),
             Ok(Some((expected, bytes.len())))
@@ -80,11 +82,11 @@ fn reads_what_servers_may_send() {
     }
 }
 
-/// Each as short as it can be told: what follows can't make it right.
+/// Each input is the shortest prefix that reveals its error.
 #[test]
-fn says_what_is_wrong() {
+fn invalid_headers_are_rejected_as_early_as_possible() {
     use FrameError as E;
-    let table: [(Role, &[u8], FrameError); 19] = [
+    let cases: [(Role, &[u8], FrameError); 19] = [
         (Role::Server, b"\x82\x00", E::Unmasked),
         (Role::Server, b"\x89\x7d", E::Unmasked),
         (Role::Client, b"\x82\x80", E::Masked),
@@ -117,7 +119,7 @@ fn says_what_is_wrong() {
             E::LengthTooLarge,
         ),
     ];
-    for (role, bytes, error) in table {
+    for (role, bytes, error) in cases {
         assert_eq!(Header::decode(role, bytes), Err(error), "{bytes:02x?}");
         for end in 0..bytes.len() {
             assert_eq!(Header::decode(role, &bytes[..end]), Ok(None));
@@ -126,16 +128,16 @@ fn says_what_is_wrong() {
 }
 
 #[test]
-fn tells_the_other_end_why() {
-    let limit = FrameError::MessageTooBig { bytes: 2, limit: 1 };
-    let table = [
+fn errors_map_to_close_codes() {
+    let too_big = FrameError::MessageTooBig { bytes: 2, limit: 1 };
+    let cases = [
         (FrameError::Text, 1003),
-        (limit, 1009),
+        (too_big, 1009),
         (FrameError::CloseReason, 1007),
         (FrameError::Unmasked, 1002),
         (FrameError::CloseCode(1005), 1002),
     ];
-    for (error, number) in table {
+    for (error, number) in cases {
         assert_eq!(error.close_code().number(), number);
     }
 }
@@ -152,7 +154,7 @@ fn any_opcode() -> impl Strategy<Value = Opcode> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(
+    fn encode_then_decode_round_trips(
         opcode in any_opcode(),
         fin: bool,
         bits in 0_u32..64,
@@ -172,14 +174,14 @@ proptest! {
     }
 
     #[test]
-    fn what_is_read_is_written_the_same(
+    fn decode_then_encode_round_trips(
         bytes in proptest::collection::vec(any::<u8>(), 0..20),
-        server: bool,
+        is_server: bool,
     ) {
-        let role = if server { Role::Server } else { Role::Client };
+        let role = if is_server { Role::Server } else { Role::Client };
         if let Ok(Some((header, length))) = Header::decode(role, &bytes) {
-            let again = header.encode();
-            prop_assert_eq!(again.as_slice(), &bytes[..length]);
+            let encoded = header.encode();
+            prop_assert_eq!(encoded.as_slice(), &bytes[..length]);
         }
     }
 }

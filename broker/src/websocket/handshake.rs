@@ -1,8 +1,8 @@
-//! The server's part of the opening (RFC 6455, 4.2).
+//! Server side of the WebSocket opening handshake (RFC 6455, 4.2).
 //!
 //! ```text
 //! bytes so far ──> Head ──> GET, path, no body ──> upgrade, version, key ──> subprotocol
-//!                   | need more      | any of them is wrong                     |
+//!                   | incomplete     | any check fails                          |
 //!                   v                v                                          v
 //!                NeedMore         Refused: 4xx, close                    Accepted: 101
 //! ```
@@ -12,83 +12,79 @@ use thiserror::Error;
 
 use super::accept_key::accept_key;
 use super::http_head::{Head, HeadError, is_token};
-use super::request_target::target_is;
+use super::request_target::matches_path;
 use super::subprotocol::Subprotocol;
 
 const KEY_BYTES: usize = 16;
 const VERSION: &str = "13";
 
-/// What became of the bytes so far.
+/// The result of parsing the bytes received so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Handshake {
-    /// The request is not all there. The caller bounds the time, this module the size.
+    /// The request is incomplete. Its size is limited here; the caller must apply a timeout.
     NeedMore,
-    /// What follows the first `consumed` bytes are frames.
+    /// Send `response`. Frames start after the first `consumed` bytes of the input.
     Accepted {
         consumed: usize,
         response: Vec<u8>,
         protocol: Subprotocol,
     },
-    /// To be answered, and closed then.
+    /// Send `response`, then close the connection.
     Refused {
         response: Vec<u8>,
         error: HandshakeError,
     },
 }
 
-/// Why a request is not upgraded. The messages go to the client too, and repeat
-/// nothing that it sent.
+/// Why an upgrade request was refused. The messages are also sent to the client, so they never echo
+/// its input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum HandshakeError {
     #[error(transparent)]
     Head(#[from] HeadError),
-    #[error("the request does not begin with a line like `GET /path HTTP/1.1`")]
+    #[error("invalid request line; expected `GET /path HTTP/1.1`")]
     RequestLine,
-    #[error("WebSocket needs HTTP/1.1, and the request has another version")]
+    #[error("unsupported HTTP version; WebSocket requires HTTP/1.1")]
     HttpVersion,
-    #[error("WebSocket begins with GET, and the request has another method")]
+    #[error("unsupported method; WebSocket requires GET")]
     Method,
-    #[error("the target of the request is no valid path")]
+    #[error("the request target is not a valid path")]
     Target,
-    #[error("there is no MQTT at this path; the listener's configuration names the right one")]
+    #[error("no MQTT endpoint at this path; use the path configured for the listener")]
     Path,
-    #[error("a request for WebSocket must not have a body")]
+    #[error("a WebSocket upgrade request must not have a body")]
     Body,
-    #[error(
-        "this is no web server: only WebSocket is spoken here, and the request does not have `Upgrade: websocket`"
-    )]
+    #[error("this endpoint only serves WebSocket, and the request lacks `Upgrade: websocket`")]
     NoUpgrade,
-    #[error("the request does not have `Connection: upgrade`; a proxy may have removed it")]
+    #[error("the request lacks `Connection: upgrade`; a proxy may have removed it")]
     NoConnectionUpgrade,
-    #[error("only version {VERSION} of WebSocket is spoken here")]
+    #[error("only WebSocket version {VERSION} is supported")]
     WebSocketVersion,
-    #[error("Sec-WebSocket-Key is not {KEY_BYTES} bytes in base64")]
+    #[error("Sec-WebSocket-Key must be {KEY_BYTES} bytes, encoded as base64")]
     Key,
-    #[error(
-        "only the subprotocol `mqtt` is spoken here, and Sec-WebSocket-Protocol does not offer it"
-    )]
+    #[error("Sec-WebSocket-Protocol must offer `mqtt`; other subprotocols are not supported")]
     Subprotocol,
 }
 
-/// Judges a request from all bytes that the client has sent so far. `path` is the
-/// one that this listener serves, not encoded.
+/// Validates an upgrade request, given all bytes received so far. `path` is the listener's
+/// configured path, without percent-encoding.
 pub fn accept(input: &[u8], path: &str) -> Handshake {
     match Head::parse(input) {
         Ok(None) => Handshake::NeedMore,
-        Ok(Some(head)) => match check(head, path) {
+        Ok(Some(head)) => match check_request(head, path) {
             Ok((key, protocol)) => Handshake::Accepted {
-                consumed: head.bytes,
-                response: accepting(key, protocol),
+                consumed: head.len,
+                response: upgrade_response(key, protocol),
                 protocol,
             },
-            Err(error) => refused(error),
+            Err(error) => refuse(error),
         },
-        Err(error) => refused(error.into()),
+        Err(error) => refuse(error.into()),
     }
 }
 
 impl HandshakeError {
-    /// The number and the phrase of the response.
+    /// The HTTP status code and reason phrase.
     fn status(self) -> &'static str {
         match self {
             Self::Path => "404 Not Found",
@@ -105,8 +101,8 @@ impl HandshakeError {
         }
     }
 
-    /// What the status asks for beyond the fields of each refusal.
-    fn fields(self) -> &'static str {
+    /// The response header fields that depend on the status.
+    fn header_fields(self) -> &'static str {
         match self {
             Self::Method => "Allow: GET\r\nConnection: close\r\n",
             Self::NoUpgrade | Self::WebSocketVersion => {
@@ -117,15 +113,18 @@ impl HandshakeError {
     }
 }
 
-/// The client's key, and the subprotocol of those that it offers.
-fn check<'a>(head: Head<'a>, path: &str) -> Result<(&'a [u8], Subprotocol), HandshakeError> {
+/// Validates the request, and returns the client's key and the selected subprotocol.
+fn check_request<'a>(
+    head: Head<'a>,
+    path: &str,
+) -> Result<(&'a [u8], Subprotocol), HandshakeError> {
     check_request_line(head.start_line, path)?;
     head.required("Host")?;
     check_no_body(head)?;
-    if !head.lists("Upgrade", "websocket") {
+    if !head.list_contains("Upgrade", "websocket") {
         return Err(HandshakeError::NoUpgrade);
     }
-    if !head.lists("Connection", "upgrade") {
+    if !head.list_contains("Connection", "upgrade") {
         return Err(HandshakeError::NoConnectionUpgrade);
     }
     let version = head.optional("Sec-WebSocket-Version")?;
@@ -157,19 +156,19 @@ fn check_request_line(line: &[u8], path: &str) -> Result<(), HandshakeError> {
     if method != b"GET" {
         return Err(HandshakeError::Method);
     }
-    match target_is(target, path) {
+    match matches_path(target, path) {
         None => Err(HandshakeError::Target),
         Some(false) => Err(HandshakeError::Path),
         Some(true) => Ok(()),
     }
 }
 
-/// A body would be read as frames, and what two readers take differently can
-/// carry a request past a proxy.
+/// Rejects a request with a body. The body would be parsed as frames, and a proxy that interprets
+/// it differently would allow request smuggling.
 fn check_no_body(head: Head<'_>) -> Result<(), HandshakeError> {
     let length = head.optional("Content-Length")?;
-    let chunked = head.values("Transfer-Encoding").next();
-    if chunked.is_some() || length.is_some_and(|length| length != b"0") {
+    let transfer_encoding = head.values("Transfer-Encoding").next();
+    if transfer_encoding.is_some() || length.is_some_and(|length| length != b"0") {
         return Err(HandshakeError::Body);
     }
     Ok(())
@@ -182,7 +181,7 @@ fn choose_protocol(head: Head<'_>) -> Option<Subprotocol> {
     })
 }
 
-fn accepting(key: &[u8], protocol: Subprotocol) -> Vec<u8> {
+fn upgrade_response(key: &[u8], protocol: Subprotocol) -> Vec<u8> {
     let accept = accept_key(key);
     format!(
         "HTTP/1.1 101 Switching Protocols\r\n\
@@ -194,12 +193,12 @@ fn accepting(key: &[u8], protocol: Subprotocol) -> Vec<u8> {
     .into_bytes()
 }
 
-fn refused(error: HandshakeError) -> Handshake {
+fn refuse(error: HandshakeError) -> Handshake {
     let body = format!("{error}\n");
     let response = format!(
         "HTTP/1.1 {}\r\n{}Content-Type: text/plain; charset=utf-8\r\nContent-Length: {}\r\n\r\n{body}",
         error.status(),
-        error.fields(),
+        error.header_fields(),
         body.len(),
     )
     .into_bytes();

@@ -1,9 +1,11 @@
+//! Tests of the server side of the WebSocket opening handshake.
+
 use proptest::prelude::*;
 
 use super::*;
 
-const LINE: &str = "GET /mqtt HTTP/1.1";
-/// The fields of the example in the standard, but for MQTT.
+const REQUEST_LINE: &str = "GET /mqtt HTTP/1.1";
+/// The header fields of the RFC 6455 example, adapted to MQTT.
 const FIELDS: [&str; 6] = [
     "Host: broker.example:8083",
     "Upgrade: websocket",
@@ -18,28 +20,28 @@ fn request(line: &str, fields: &[&str]) -> Vec<u8> {
     lines.join("\r\n").into_bytes()
 }
 
-/// The example, with other lines instead of the field of this name.
-fn instead_of(name: &str, lines: &[&str]) -> Vec<u8> {
+/// The example request with the field `name` replaced by `lines`.
+fn request_replacing(name: &str, lines: &[&str]) -> Vec<u8> {
     let mut fields = FIELDS.to_vec();
     let count = fields.len();
     fields.retain(|field| !field.starts_with(name));
     assert!(name.is_empty() || fields.len() < count, "no field {name}");
     fields.extend(lines);
-    request(LINE, &fields)
+    request(REQUEST_LINE, &fields)
 }
 
-fn with(lines: &[&str]) -> Vec<u8> {
-    request(LINE, &[FIELDS.as_slice(), lines].concat())
+fn request_adding(lines: &[&str]) -> Vec<u8> {
+    request(REQUEST_LINE, &[FIELDS.as_slice(), lines].concat())
 }
 
-fn accepted(input: &[u8]) -> Subprotocol {
+fn expect_accepted(input: &[u8]) -> Subprotocol {
     match accept(input, "/mqtt") {
         Handshake::Accepted { protocol, .. } => protocol,
         other => panic!("{other:?}: {}", String::from_utf8_lossy(input)),
     }
 }
 
-fn refused_as(input: &[u8]) -> (HandshakeError, String) {
+fn expect_refused(input: &[u8]) -> (HandshakeError, String) {
     match accept(input, "/mqtt") {
         Handshake::Refused { response, error } => (error, String::from_utf8(response).unwrap()),
         other => panic!("{other:?}: {}", String::from_utf8_lossy(input)),
@@ -47,8 +49,8 @@ fn refused_as(input: &[u8]) -> (HandshakeError, String) {
 }
 
 #[test]
-fn upgrades_the_example_of_the_standard() {
-    let head = request(LINE, &FIELDS);
+fn accepts_rfc_6455_example() {
+    let head = request(REQUEST_LINE, &FIELDS);
     // A client may send frames without waiting for the response.
     let input = [head.as_slice(), b"\x82\x80\x00\x00\x00\x00"].concat();
     let response = "HTTP/1.1 101 Switching Protocols\r\n\
@@ -68,9 +70,9 @@ fn upgrades_the_example_of_the_standard() {
 }
 
 #[test]
-fn chooses_the_subprotocol() {
+fn selects_offered_subprotocol() {
     use Subprotocol::*;
-    let table: [(&[&str], Subprotocol); 6] = [
+    let cases: [(&[&str], Subprotocol); 6] = [
         (&["Sec-WebSocket-Protocol: mqtt"], Mqtt),
         (&["Sec-WebSocket-Protocol: mqttv3.1"], Mqttv31),
         (&["Sec-WebSocket-Protocol: mqttv3.1, mqtt"], Mqtt),
@@ -84,55 +86,59 @@ fn chooses_the_subprotocol() {
         ),
         (&["SEC-WEBSOCKET-PROTOCOL:mqtt"], Mqtt),
     ];
-    for (lines, protocol) in table {
-        let input = instead_of("Sec-WebSocket-Protocol", lines);
-        assert_eq!(accepted(&input), protocol, "{lines:?}");
+    for (lines, protocol) in cases {
+        let input = request_replacing("Sec-WebSocket-Protocol", lines);
+        assert_eq!(expect_accepted(&input), protocol, "{lines:?}");
     }
     let Handshake::Accepted { response, .. } = accept(
-        &instead_of(
+        &request_replacing(
             "Sec-WebSocket-Protocol",
             &["Sec-WebSocket-Protocol: mqttv3.1"],
         ),
         "/mqtt",
     ) else {
-        panic!("refused");
+        panic!("handshake was not accepted");
     };
     let response = String::from_utf8(response).unwrap();
     assert!(response.ends_with("Sec-WebSocket-Protocol: mqttv3.1\r\n\r\n"));
 }
 
 #[test]
-fn accepts_what_browsers_and_proxies_send() {
+fn accepts_browser_and_proxy_variations() {
     for (name, line) in [
         ("Upgrade", "UPGRADE: h2c, WebSocket"),
         ("Connection", "connection: keep-alive, Upgrade"),
         ("Connection", "Connection:upgrade\t"),
         ("Host", "host:"),
     ] {
-        accepted(&instead_of(name, &[line]));
+        expect_accepted(&request_replacing(name, &[line]));
     }
-    accepted(&instead_of(
+    expect_accepted(&request_replacing(
         "Connection",
         &["Connection: keep-alive", "Connection: Upgrade"],
     ));
-    accepted(&with(&["Content-Length: 0", "Cookie: a=b", "Cookie: c=d"]));
-    accepted(&request("GET /%6Dqtt?user=1 HTTP/1.1", &FIELDS));
-    accepted(&request("GET http://proxy/mqtt HTTP/1.1", &FIELDS));
+    expect_accepted(&request_adding(&[
+        "Content-Length: 0",
+        "Cookie: a=b",
+        "Cookie: c=d",
+    ]));
+    expect_accepted(&request("GET /%6Dqtt?user=1 HTTP/1.1", &FIELDS));
+    expect_accepted(&request("GET http://proxy/mqtt HTTP/1.1", &FIELDS));
 }
 
 #[test]
-fn agrees_on_no_extension() {
-    let input = with(&["Sec-WebSocket-Extensions: permessage-deflate"]);
+fn never_negotiates_extensions() {
+    let input = request_adding(&["Sec-WebSocket-Extensions: permessage-deflate"]);
     let Handshake::Accepted { response, .. } = accept(&input, "/mqtt") else {
-        panic!("refused");
+        panic!("handshake was not accepted");
     };
     assert!(!String::from_utf8(response).unwrap().contains("Extensions"));
 }
 
 #[test]
-fn refuses_other_request_lines() {
+fn refuses_invalid_request_lines() {
     use HandshakeError as E;
-    let table = [
+    let cases = [
         ("POST /mqtt HTTP/1.1", E::Method, "405"),
         ("get /mqtt HTTP/1.1", E::Method, "405"),
         ("GET /other HTTP/1.1", E::Path, "404"),
@@ -150,21 +156,21 @@ fn refuses_other_request_lines() {
         ("G(T /mqtt HTTP/1.1", E::RequestLine, "400"),
         ("", E::RequestLine, "400"),
     ];
-    for (line, expected, status) in table {
-        let (error, response) = refused_as(&request(line, &FIELDS));
+    for (line, expected, status) in cases {
+        let (error, response) = expect_refused(&request(line, &FIELDS));
         assert_eq!(error, expected, "{line}");
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")));
     }
 }
 
 #[test]
-fn refuses_what_is_no_upgrade() {
+fn refuses_missing_or_invalid_upgrade_fields() {
     use HandshakeError as E;
     let missing = |name| E::Head(HeadError::Missing(name));
     let key = "Sec-WebSocket-Key";
     let version = "Sec-WebSocket-Version";
     let protocol = "Sec-WebSocket-Protocol";
-    let table = [
+    let cases = [
         ("Host", "", missing("Host"), "400"),
         ("Upgrade", "", E::NoUpgrade, "426"),
         ("Upgrade", "Upgrade: websockets", E::NoUpgrade, "426"),
@@ -189,7 +195,7 @@ fn refuses_what_is_no_upgrade() {
             "426",
         ),
         (key, "", missing(key), "400"),
-        // 15 bytes, 17 bytes, no padding, another alphabet, bits that mean nothing.
+        // Invalid keys: 15 bytes, 17 bytes, no padding, URL-safe alphabet, non-zero trailing bits.
         (
             key,
             "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25j",
@@ -235,18 +241,18 @@ fn refuses_what_is_no_upgrade() {
             "400",
         ),
     ];
-    for (name, line, expected, status) in table {
+    for (name, line, expected, status) in cases {
         let lines: &[&str] = if line.is_empty() { &[] } else { &[line] };
-        let (error, response) = refused_as(&instead_of(name, lines));
+        let (error, response) = expect_refused(&request_replacing(name, lines));
         assert_eq!(error, expected, "{line}");
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")));
     }
 }
 
 #[test]
-fn refuses_what_readers_could_take_differently() {
+fn refuses_ambiguous_requests() {
     let duplicate = |name| HandshakeError::Head(HeadError::Duplicate(name));
-    let table = [
+    let cases = [
         ("Host: other", duplicate("Host")),
         (FIELDS[3], duplicate("Sec-WebSocket-Key")),
         (FIELDS[4], duplicate("Sec-WebSocket-Version")),
@@ -254,22 +260,22 @@ fn refuses_what_readers_could_take_differently() {
         ("Content-Length: 00", HandshakeError::Body),
         ("Transfer-Encoding: chunked", HandshakeError::Body),
         (" folded", HandshakeError::Head(HeadError::FoldedField)),
-        ("Space : x", HandshakeError::Head(HeadError::Field)),
+        ("Space : x", HandshakeError::Head(HeadError::MalformedField)),
     ];
-    for (line, expected) in table {
-        let (error, response) = refused_as(&with(&[line]));
+    for (line, expected) in cases {
+        let (error, response) = expect_refused(&request_adding(&[line]));
         assert_eq!(error, expected, "{line}");
         assert!(response.starts_with("HTTP/1.1 400 "));
     }
-    let twice = with(&["Content-Length: 0", "content-length: 0"]);
-    assert_eq!(refused_as(&twice).0, duplicate("Content-Length"));
-    let (error, _) = refused_as(b"GET /mqtt HTTP/1.1\nHost: a\n\n");
-    assert_eq!(error, HeadError::BrokenLineEnd { at: 18 }.into());
+    let duplicated = request_adding(&["Content-Length: 0", "content-length: 0"]);
+    assert_eq!(expect_refused(&duplicated).0, duplicate("Content-Length"));
+    let (error, _) = expect_refused(b"GET /mqtt HTTP/1.1\nHost: a\n\n");
+    assert_eq!(error, HeadError::BrokenLineEnd { offset: 18 }.into());
 }
 
 #[test]
-fn a_refusal_says_why_and_what_would_be_right() {
-    let (error, response) = refused_as(&request("GET /no HTTP/1.1", &FIELDS));
+fn refusal_includes_reason_and_required_fields() {
+    let (error, response) = expect_refused(&request("GET /no HTTP/1.1", &FIELDS));
     let body = format!("{error}\n");
     let expected = format!(
         "HTTP/1.1 404 Not Found\r\n\
@@ -280,10 +286,10 @@ fn a_refusal_says_why_and_what_would_be_right() {
     );
     assert_eq!(response, expected);
 
-    let (_, response) = refused_as(&request("PUT /mqtt HTTP/1.1", &FIELDS));
+    let (_, response) = expect_refused(&request("PUT /mqtt HTTP/1.1", &FIELDS));
     assert!(response.contains("\r\nAllow: GET\r\nConnection: close\r\n"));
 
-    let (_, response) = refused_as(&instead_of("Sec-WebSocket-Version", &[]));
+    let (_, response) = expect_refused(&request_replacing("Sec-WebSocket-Version", &[]));
     assert!(response.contains("\r\nSec-WebSocket-Version: 13\r\n"));
     assert!(response.contains("\r\nUpgrade: websocket\r\n"));
     assert!(response.contains("\r\nConnection: close, upgrade\r\n"));
@@ -291,29 +297,29 @@ fn a_refusal_says_why_and_what_would_be_right() {
 
 proptest! {
     #[test]
-    fn the_verdict_does_not_depend_on_what_follows(
-        dropped in 0_usize..8,
-        added in "[A-Za-z -]{0,6}:? ?[a-z]{0,3}",
-        more in proptest::collection::vec(any::<u8>(), 0..20),
+    fn further_input_never_changes_a_result(
+        dropped_index in 0_usize..8,
+        extra_field in "[A-Za-z -]{0,6}:? ?[a-z]{0,3}",
+        suffix in proptest::collection::vec(any::<u8>(), 0..20),
     ) {
         let mut fields = FIELDS.to_vec();
-        if dropped < fields.len() {
-            fields.remove(dropped);
+        if dropped_index < fields.len() {
+            fields.remove(dropped_index);
         }
-        fields.push(&added);
-        let head = request(LINE, &fields);
-        let verdict = accept(&head, "/mqtt");
-        prop_assert_eq!(&accept(&[head.as_slice(), &more].concat(), "/mqtt"), &verdict);
+        fields.push(&extra_field);
+        let head = request(REQUEST_LINE, &fields);
+        let result = accept(&head, "/mqtt");
+        prop_assert_eq!(&accept(&[head.as_slice(), &suffix].concat(), "/mqtt"), &result);
         for end in 0..head.len() {
-            let early = accept(&head[..end], "/mqtt");
-            prop_assert!(early == Handshake::NeedMore || early == verdict);
+            let prefix_result = accept(&head[..end], "/mqtt");
+            prop_assert!(prefix_result == Handshake::NeedMore || prefix_result == result);
         }
     }
 
     #[test]
-    fn no_bytes_are_too_odd(input in proptest::collection::vec(any::<u8>(), 0..100)) {
+    fn arbitrary_input_does_not_panic(input in proptest::collection::vec(any::<u8>(), 0..100)) {
         let _ = accept(&input, "/mqtt");
-        let in_a_field = [request(LINE, &FIELDS[..5]).as_slice(), &input].concat();
-        let _ = accept(&in_a_field[2..], "/mqtt");
+        let mangled_request = [request(REQUEST_LINE, &FIELDS[..5]).as_slice(), &input].concat();
+        let _ = accept(&mangled_request[2..], "/mqtt");
     }
 }

@@ -1,71 +1,72 @@
-//! The head of an HTTP/1.1 message: a start line, fields, an empty line.
+//! Parser for the head of an HTTP/1.1 message (start line, header fields, empty line), used by the
+//! WebSocket handshake.
 //!
-//! Stricter than HTTP servers have to be. What two readers could take differently
-//! (a lone line feed, a folded field, a space before a colon) is refused.
+//! It is stricter than HTTP requires: constructs that parsers could interpret differently (a bare
+//! line feed, a folded field, a space before the colon) are rejected.
 
 use thiserror::Error;
 
-/// A request that upgrades takes a tenth of this; cookies may take the rest.
+/// An upgrade request needs about a tenth of this; the rest leaves space for cookies.
 pub(super) const MAX_HEAD_BYTES: usize = 8 * 1024;
 
-/// A head of which all lines are known to be well formed.
+/// A complete head whose header fields are all well formed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Head<'a> {
     pub(super) start_line: &'a [u8],
-    /// The fields, each with its line's end.
+    /// The header field lines, each ending in CRLF.
     fields: &'a [u8],
-    /// With the empty line.
-    pub(super) bytes: usize,
+    /// Total length in bytes, including the empty line.
+    pub(super) len: usize,
 }
 
-/// Why bytes are no head of an HTTP message.
+/// Why an HTTP message head is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum HeadError {
-    #[error("the head of the HTTP message has more than {MAX_HEAD_BYTES} bytes")]
+    #[error("HTTP head exceeds {MAX_HEAD_BYTES} bytes")]
     TooLong,
-    #[error("byte {at} is {byte:#04x}, which no head of an HTTP message may contain")]
-    ControlCharacter { at: usize, byte: u8 },
-    #[error("a carriage return and a line feed end a line, but at byte {at} one stands alone")]
-    BrokenLineEnd { at: usize },
-    #[error("a header field goes on in a second line, which HTTP no longer allows")]
+    #[error("invalid byte {byte:#04x} at offset {offset} of the HTTP head")]
+    ControlCharacter { offset: usize, byte: u8 },
+    #[error("bare carriage return or line feed at offset {offset}; lines must end with CRLF")]
+    BrokenLineEnd { offset: usize },
+    #[error("header field is folded over several lines, which HTTP no longer allows")]
     FoldedField,
-    #[error("a header field is not `name: value`")]
-    Field,
-    #[error("the header field {0} is missing")]
+    #[error("malformed header field; expected `name: value`")]
+    MalformedField,
+    #[error("missing header field {0}")]
     Missing(&'static str),
-    #[error("the header field {0} must not come more than once")]
+    #[error("duplicate header field {0}")]
     Duplicate(&'static str),
 }
 
 impl<'a> Head<'a> {
-    /// The head at the beginning of what was received, `None` until all of it is
-    /// there. Bytes that can't be part of one are refused at once, so that nobody
-    /// waits for the end of something else, like TLS or plain MQTT.
+    /// Parses the head at the start of `input`, or returns `None` if it is incomplete. Invalid
+    /// bytes are rejected immediately, so that other protocols such as TLS or plain MQTT fail
+    /// without a timeout.
     pub(super) fn parse(input: &'a [u8]) -> Result<Option<Self>, HeadError> {
-        let Some(bytes) = find_end(input)? else {
+        let Some(len) = find_end(input)? else {
             return Ok(None);
         };
-        let lines = &input[..bytes - b"\r\n".len()];
+        let lines = &input[..len - b"\r\n".len()];
         let (start_line, fields) = split_line(lines).unwrap_or((lines, b""));
-        for line in lines_of(fields) {
+        for line in split_lines(fields) {
             split_field(line)?;
         }
         Ok(Some(Self {
             start_line,
             fields,
-            bytes,
+            len,
         }))
     }
 
-    /// The values of all fields of this name.
+    /// The values of all fields with this name, which is matched case-insensitively.
     pub(super) fn values(self, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
-        lines_of(self.fields)
+        split_lines(self.fields)
             .filter_map(|line| split_field(line).ok())
-            .filter(move |(found, _)| found.eq_ignore_ascii_case(name.as_bytes()))
+            .filter(move |(field_name, _)| field_name.eq_ignore_ascii_case(name.as_bytes()))
             .map(|(_, value)| value)
     }
 
-    /// The value of a field that may come once.
+    /// The value of a field that may appear at most once.
     pub(super) fn optional(self, name: &'static str) -> Result<Option<&'a [u8]>, HeadError> {
         let mut values = self.values(name);
         let value = values.next();
@@ -75,40 +76,40 @@ impl<'a> Head<'a> {
         }
     }
 
-    /// The value of a field that must come once.
+    /// The value of a field that must appear exactly once.
     pub(super) fn required(self, name: &'static str) -> Result<&'a [u8], HeadError> {
         self.optional(name)?.ok_or(HeadError::Missing(name))
     }
 
-    /// The elements of a field that is a list: in one line or in several.
+    /// The elements of a comma-separated list field, across all its occurrences.
     pub(super) fn elements(self, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
         self.values(name)
             .flat_map(|value| value.split(|byte| *byte == b','))
             .map(trim)
     }
 
-    /// Whether a list has an element, in whatever case.
-    pub(super) fn lists(self, name: &'static str, element: &str) -> bool {
+    /// Whether a list field contains `element`, ignoring case.
+    pub(super) fn list_contains(self, name: &'static str, element: &str) -> bool {
         self.elements(name)
-            .any(|found| found.eq_ignore_ascii_case(element.as_bytes()))
+            .any(|candidate| candidate.eq_ignore_ascii_case(element.as_bytes()))
     }
 }
 
-/// Where the empty line ends.
+/// Returns the offset just past the empty line, validating each byte before it.
 fn find_end(input: &[u8]) -> Result<Option<usize>, HeadError> {
     let head = &input[..input.len().min(MAX_HEAD_BYTES)];
-    let mut line_begins = 0;
-    let mut after_return = false;
-    for (at, byte) in head.iter().copied().enumerate() {
-        match (byte, after_return) {
-            (b'\n', true) if line_begins + 1 == at => return Ok(Some(at + 1)),
-            (b'\n', true) => line_begins = at + 1,
-            (b'\n', false) => return Err(HeadError::BrokenLineEnd { at }),
-            (_, true) => return Err(HeadError::BrokenLineEnd { at: at - 1 }),
+    let mut line_start = 0;
+    let mut after_cr = false;
+    for (offset, byte) in head.iter().copied().enumerate() {
+        match (byte, after_cr) {
+            (b'\n', true) if line_start + 1 == offset => return Ok(Some(offset + 1)),
+            (b'\n', true) => line_start = offset + 1,
+            (b'\n', false) => return Err(HeadError::BrokenLineEnd { offset }),
+            (_, true) => return Err(HeadError::BrokenLineEnd { offset: offset - 1 }),
             (b'\r' | b'\t' | b' '..=b'~' | 0x80.., false) => {}
-            (_, false) => return Err(HeadError::ControlCharacter { at, byte }),
+            (_, false) => return Err(HeadError::ControlCharacter { offset, byte }),
         }
-        after_return = byte == b'\r';
+        after_cr = byte == b'\r';
     }
     if head.len() == MAX_HEAD_BYTES {
         return Err(HeadError::TooLong);
@@ -116,15 +117,15 @@ fn find_end(input: &[u8]) -> Result<Option<usize>, HeadError> {
     Ok(None)
 }
 
-fn lines_of(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn split_lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let (line, behind) = split_line(rest)?;
-        rest = behind;
+        let (line, tail) = split_line(rest)?;
+        rest = tail;
         Some(line)
     })
 }
 
-/// A line without its end, and what follows.
+/// Returns the first line without its CRLF, and the remaining bytes.
 fn split_line(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = text.windows(2).position(|pair| pair == b"\r\n")?;
     Some((&text[..end], &text[end + 2..]))
@@ -135,17 +136,18 @@ fn split_field(line: &[u8]) -> Result<(&[u8], &[u8]), HeadError> {
         return Err(HeadError::FoldedField);
     }
     let colon = line.iter().position(|byte| *byte == b':');
-    let (name, value) = line.split_at(colon.ok_or(HeadError::Field)?);
+    let (name, value) = line.split_at(colon.ok_or(HeadError::MalformedField)?);
     if !is_token(name) {
-        return Err(HeadError::Field);
+        return Err(HeadError::MalformedField);
     }
     Ok((name, trim(&value[1..])))
 }
 
-/// A word in HTTP's sense.
+/// Whether `text` matches HTTP's `token` grammar.
 pub(super) fn is_token(text: &[u8]) -> bool {
-    let in_token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte);
-    !text.is_empty() && text.iter().all(in_token)
+    let is_token_char =
+        |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte);
+    !text.is_empty() && text.iter().all(is_token_char)
 }
 
 fn trim(text: &[u8]) -> &[u8] {

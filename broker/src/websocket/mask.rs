@@ -1,8 +1,8 @@
-//! The mask over what clients send (RFC 6455, 5.3).
+//! XOR masking of the payload in WebSocket frames sent by clients (RFC 6455, 5.3).
 
-/// The key of a frame, turned so that it begins with the byte for whatever comes next.
+/// A frame's masking key, rotated so that its first byte applies to the next payload byte.
 ///
-/// Masking twice with the same key changes nothing, so this masks and unmasks.
+/// Masking is its own inverse, so this both masks and unmasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mask {
     key: [u8; 4],
@@ -13,7 +13,7 @@ impl Mask {
         Self { key }
     }
 
-    /// Masks the next bytes of a frame where they lie.
+    /// Masks the next bytes of the frame in place.
     pub fn apply(&mut self, payload: &mut [u8]) {
         let [a, b, c, d] = self.key;
         let key = u64::from_ne_bytes([a, b, c, d, a, b, c, d]);
@@ -21,7 +21,8 @@ impl Mask {
         for word in words {
             *word = (u64::from_ne_bytes(*word) ^ key).to_ne_bytes();
         }
-        // A word holds the key twice, so the rest begins where the key does.
+        // The words cover a multiple of the key length, so the remainder starts at the key's first
+        // byte.
         for (byte, key) in rest.iter_mut().zip([a, b, c, d, a, b, c]) {
             *byte ^= key;
         }
@@ -35,14 +36,18 @@ mod tests {
 
     use super::*;
 
-    /// As the standard writes it: byte i with byte i mod 4 of the key.
+    /// Reference implementation from the RFC: byte i is XORed with key byte i mod 4.
     fn byte_by_byte(key: [u8; 4], payload: &[u8]) -> Vec<u8> {
         let keys = key.iter().cycle();
-        payload.iter().zip(keys).map(|(byte, k)| byte ^ k).collect()
+        payload
+            .iter()
+            .zip(keys)
+            .map(|(byte, key_byte)| byte ^ key_byte)
+            .collect()
     }
 
     #[test]
-    fn masks_as_the_example_of_the_standard() {
+    fn matches_rfc_6455_example() {
         let mut payload = *b"Hello";
         Mask::new([0x37, 0xfa, 0x21, 0x3d]).apply(&mut payload);
         assert_eq!(payload, [0x7f, 0x9f, 0x4d, 0x51, 0x58]);
@@ -50,7 +55,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn masking_twice_changes_nothing(
+        fn masking_twice_restores_payload(
             key: [u8; 4],
             payload in proptest::collection::vec(any::<u8>(), 0..100),
         ) {
@@ -62,18 +67,18 @@ mod tests {
         }
 
         #[test]
-        fn parts_are_masked_like_the_whole(
+        fn masking_in_chunks_matches_masking_at_once(
             key: [u8; 4],
             payload in proptest::collection::vec(any::<u8>(), 0..100),
-            cuts in proptest::collection::vec(0_usize..30, 0..10),
+            chunk_sizes in proptest::collection::vec(0_usize..30, 0..10),
         ) {
             let mut masked = payload.clone();
             let mut mask = Mask::new(key);
             let mut rest = masked.as_mut_slice();
-            for cut in cuts {
-                let (part, behind) = rest.split_at_mut(cut.min(rest.len()));
-                mask.apply(part);
-                rest = behind;
+            for chunk_size in chunk_sizes {
+                let (chunk, tail) = rest.split_at_mut(chunk_size.min(rest.len()));
+                mask.apply(chunk);
+                rest = tail;
             }
             mask.apply(rest);
             prop_assert_eq!(masked, byte_by_byte(key, &payload));

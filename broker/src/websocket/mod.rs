@@ -1,13 +1,17 @@
-//! MQTT over WebSocket (RFC 6455), both ends, without sockets and clocks.
+//! The WebSocket protocol (RFC 6455) for MQTT, for both servers and clients, without I/O or timers.
 //!
 //! ```text
 //! bytes ── handshake (once) ── Reader: unmask in place ── payload ──> MQTT decoder
-//! bytes <────────────────────── writer: a header before ── packets <── MQTT encoder
+//! bytes <────────────────────── writer: prepend header ── packets <── MQTT encoder
 //! ```
 //!
-//! To MQTT a connection is one stream of bytes: packets begin and end anywhere in
-//! frames and messages (MQTT-6.0.0-2), so the reader hands out payload as it comes
-//! and keeps none of it. Extensions are never agreed on.
+//! MQTT treats the connection as one byte stream: packets need not align with frames or messages
+//! (MQTT-6.0.0-2), so the reader yields payload as it arrives and buffers none of it. Extensions
+//! are never negotiated.
+//!
+//! - `handshake` (server) and `client`: the opening handshake, built on `http_head`,
+//!   `request_target`, `accept_key` and `subprotocol`.
+//! - `reader` and `writer`: framing, built on `frame`, `mask` and `close_code`.
 
 mod accept_key;
 mod http_head;

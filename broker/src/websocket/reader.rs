@@ -1,35 +1,35 @@
-//! From the bytes of a connection to the payload of its frames.
+//! Incremental WebSocket frame parser: turns received bytes into payload data and control events,
+//! unmasking in place.
 
 use super::close_code::CloseCode;
 use super::frame::{FrameError, Header, MAX_CONTROL_BYTES, MAX_HEADER_BYTES, Opcode, Role};
 use super::mask::Mask;
 
-/// Takes frames apart. It keeps the beginning of a split header and of a split
-/// control frame, at most 14 and 125 bytes, and never payload.
+/// Buffers only a partial header (at most 14 bytes) and a control frame's payload (at most 125
+/// bytes), never data payload.
 #[derive(Debug)]
 pub struct Reader {
     role: Role,
     max_message_bytes: u64,
     state: State,
-    partial: PartialHeader,
+    partial_header: PartialHeader,
     mask: Mask,
-    /// The payload of the control frame that is being read, or was just handed out.
-    control: Vec<u8>,
-    /// The payload of the unfinished message so far, as far as headers announced it.
+    /// The payload of the control frame that is being read or was just returned.
+    control_payload: Vec<u8>,
+    /// Sum of the frame lengths of the current fragmented message; `None` between messages.
     message_bytes: Option<u64>,
 }
 
-/// What a read found.
+/// The result of one read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// The next bytes of the stream that the frames carry, never empty. They are
-    /// the last of those consumed, so a caller may also find them in its buffer.
+    /// The next payload bytes, never empty. They are the last of the consumed bytes, so the caller
+    /// can also locate them in its own buffer.
     Data(&'a [u8]),
-    /// To be answered with a pong of the same payload.
+    /// Must be answered with a pong that has the same payload.
     Ping(&'a [u8]),
     Pong,
-    /// The other end closes; to be answered with the same code. Whatever it sends
-    /// after this is ignored.
+    /// The peer is closing; reply with the same code. All further input is ignored.
     Close(Option<CloseCode>),
     /// All of the input was consumed.
     NeedMore,
@@ -43,7 +43,7 @@ enum State {
     Failed(FrameError),
 }
 
-/// An event before it borrows anything.
+/// An `Event` that does not yet borrow its payload.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Data { bytes: usize },
@@ -58,30 +58,30 @@ struct PartialHeader {
 }
 
 impl Reader {
-    /// Of the end `role`. `max_message_bytes` bounds the sum of all fragments of
-    /// a message.
+    /// Creates a reader for the `role` end of a connection. `max_message_bytes` limits the total
+    /// size of a message's fragments.
     pub fn new(role: Role, max_message_bytes: u64) -> Self {
         Self {
             role,
             max_message_bytes,
             state: State::Header,
-            partial: PartialHeader {
+            partial_header: PartialHeader {
                 bytes: [0; MAX_HEADER_BYTES],
                 length: 0,
             },
             mask: Mask::new([0; 4]),
-            control: Vec::new(),
+            control_payload: Vec::new(),
             message_bytes: None,
         }
     }
 
-    /// Reads up to the next event, and says how many bytes of `input` it took.
-    /// Payload is unmasked where it lies. Call it with the rest until it needs more.
+    /// Reads up to the next event, and returns it with the number of bytes consumed. Payload is
+    /// unmasked in place. Call again with the remaining input until it returns `Event::NeedMore`.
     ///
-    /// An error is final: each later read returns it again.
+    /// Errors are final: every later read returns the same one.
     pub fn read<'a>(&'a mut self, input: &'a mut [u8]) -> Result<(usize, Event<'a>), FrameError> {
         match self.advance(input) {
-            Ok((consumed, step)) => Ok((consumed, self.event(step, &input[..consumed])?)),
+            Ok((consumed, step)) => Ok((consumed, self.make_event(step, &input[..consumed])?)),
             Err(error) => {
                 self.state = State::Failed(error);
                 Err(error)
@@ -90,24 +90,27 @@ impl Reader {
     }
 
     fn advance(&mut self, input: &mut [u8]) -> Result<(usize, Step), FrameError> {
-        let mut at = 0;
+        let mut offset = 0;
         loop {
             match self.state {
                 State::Header => {
-                    let Some((header, used)) = self.partial.take(self.role, &input[at..])? else {
+                    let Some((header, header_len)) =
+                        self.partial_header.feed(self.role, &input[offset..])?
+                    else {
                         return Ok((input.len(), Step::NeedMore));
                     };
-                    at += used;
-                    self.begin(header)?;
+                    offset += header_len;
+                    self.begin_frame(header)?;
                 }
                 State::Payload { opcode, remaining } => {
-                    let rest = &mut input[at..];
-                    let here = usize::try_from(remaining)
+                    let rest = &mut input[offset..];
+                    let available = usize::try_from(remaining)
                         .map_or(rest.len(), |remaining| remaining.min(rest.len()));
-                    if let Some(step) = self.payload(opcode, remaining, &mut rest[..here]) {
-                        return Ok((at + here, step));
+                    if let Some(step) = self.read_payload(opcode, remaining, &mut rest[..available])
+                    {
+                        return Ok((offset + available, step));
                     }
-                    at += here;
+                    offset += available;
                 }
                 State::Closed => return Ok((input.len(), Step::NeedMore)),
                 State::Failed(error) => return Err(error),
@@ -115,11 +118,11 @@ impl Reader {
         }
     }
 
-    fn begin(&mut self, header: Header) -> Result<(), FrameError> {
+    fn begin_frame(&mut self, header: Header) -> Result<(), FrameError> {
         if header.opcode.is_control() {
-            self.control.clear();
+            self.control_payload.clear();
         } else {
-            self.count(header)?;
+            self.track_message(header)?;
         }
         if let Some(key) = header.key {
             self.mask = Mask::new(key);
@@ -131,15 +134,15 @@ impl Reader {
         Ok(())
     }
 
-    /// Where the frame stands in its message, and whether that grows too big.
-    fn count(&mut self, header: Header) -> Result<(), FrameError> {
-        let before = match (header.opcode, self.message_bytes) {
-            (Opcode::Continuation, None) => return Err(FrameError::NothingToContinue),
-            (Opcode::Continuation, Some(before)) => before,
+    /// Checks that a data frame is in sequence and keeps its message within the size limit.
+    fn track_message(&mut self, header: Header) -> Result<(), FrameError> {
+        let previous_bytes = match (header.opcode, self.message_bytes) {
+            (Opcode::Continuation, None) => return Err(FrameError::UnexpectedContinuation),
+            (Opcode::Continuation, Some(previous_bytes)) => previous_bytes,
             (_, None) => 0,
             (_, Some(_)) => return Err(FrameError::MessageNotFinished),
         };
-        let bytes = before.saturating_add(header.payload_bytes);
+        let bytes = previous_bytes.saturating_add(header.payload_bytes);
         let limit = self.max_message_bytes;
         if bytes > limit {
             return Err(FrameError::MessageTooBig { bytes, limit });
@@ -148,25 +151,31 @@ impl Reader {
         Ok(())
     }
 
-    /// Takes payload in; `None` when the frame is over and has shown nothing.
-    fn payload(&mut self, opcode: Opcode, remaining: u64, payload: &mut [u8]) -> Option<Step> {
+    /// Unmasks and consumes a chunk of the current frame. Returns `None` if a data frame ended
+    /// without yielding any bytes.
+    fn read_payload(
+        &mut self,
+        opcode: Opcode,
+        remaining: u64,
+        read_payload: &mut [u8],
+    ) -> Option<Step> {
         if self.role == Role::Server {
-            self.mask.apply(payload);
+            self.mask.apply(read_payload);
         }
-        let remaining = remaining - payload.len() as u64;
+        let remaining = remaining - read_payload.len() as u64;
         self.state = match remaining {
             0 => State::Header,
             _ => State::Payload { opcode, remaining },
         };
         if opcode.is_control() {
-            self.control.extend_from_slice(payload);
+            self.control_payload.extend_from_slice(read_payload);
             assert!(
-                self.control.len() <= MAX_CONTROL_BYTES,
-                "a control frame of {} bytes passed the header's check",
-                self.control.len()
+                self.control_payload.len() <= MAX_CONTROL_BYTES,
+                "header validation let through a control frame of {} bytes",
+                self.control_payload.len()
             );
         }
-        match (opcode.is_control(), payload.len(), remaining) {
+        match (opcode.is_control(), read_payload.len(), remaining) {
             (true, _, 0) => Some(Step::Control(opcode)),
             (false, 0, 0) => None,
             (true, ..) | (false, 0, _) => Some(Step::NeedMore),
@@ -174,11 +183,15 @@ impl Reader {
         }
     }
 
-    fn event<'a>(&'a mut self, step: Step, consumed: &'a [u8]) -> Result<Event<'a>, FrameError> {
+    fn make_event<'a>(
+        &'a mut self,
+        step: Step,
+        consumed: &'a [u8],
+    ) -> Result<Event<'a>, FrameError> {
         match step {
             Step::Data { bytes } => Ok(Event::Data(&consumed[consumed.len() - bytes..])),
-            Step::Control(Opcode::Ping) => Ok(Event::Ping(&self.control)),
-            Step::Control(Opcode::Close) => match close_code(&self.control) {
+            Step::Control(Opcode::Ping) => Ok(Event::Ping(&self.control_payload)),
+            Step::Control(Opcode::Close) => match parse_close_payload(&self.control_payload) {
                 Ok(code) => {
                     self.state = State::Closed;
                     Ok(Event::Close(code))
@@ -195,37 +208,37 @@ impl Reader {
 }
 
 impl PartialHeader {
-    /// The next header and how many bytes of `input` belong to it. `None` when
-    /// it is not all there: then `input` is kept.
-    fn take(&mut self, role: Role, input: &[u8]) -> Result<Option<(Header, usize)>, FrameError> {
-        // Almost always the header lies whole in the input.
+    /// Returns the next header and how many bytes of `input` belong to it. If it is incomplete,
+    /// buffers `input` and returns `None`.
+    fn feed(&mut self, role: Role, input: &[u8]) -> Result<Option<(Header, usize)>, FrameError> {
+        // Fast path: the header is almost always complete in `input`.
         if self.length == 0
-            && let Some(found) = Header::decode(role, input)?
+            && let Some(decoded) = Header::decode(role, input)?
         {
-            return Ok(Some(found));
+            return Ok(Some(decoded));
         }
         let added = input.len().min(MAX_HEADER_BYTES - self.length);
         self.bytes[self.length..self.length + added].copy_from_slice(&input[..added]);
         let length = self.length + added;
-        let Some((header, used)) = Header::decode(role, &self.bytes[..length])? else {
+        let Some((header, header_len)) = Header::decode(role, &self.bytes[..length])? else {
             assert!(
                 length < MAX_HEADER_BYTES && added == input.len(),
-                "{length} bytes are no header yet"
+                "header is still incomplete after {length} bytes"
             );
             self.length = length;
             return Ok(None);
         };
-        let used = used - self.length;
+        let header_len = header_len - self.length;
         self.length = 0;
-        Ok(Some((header, used)))
+        Ok(Some((header, header_len)))
     }
 }
 
-/// The code in the payload of a close frame.
-fn close_code(payload: &[u8]) -> Result<Option<CloseCode>, FrameError> {
+/// Validates the payload of a close frame and returns its code, if any.
+fn parse_close_payload(payload: &[u8]) -> Result<Option<CloseCode>, FrameError> {
     let (number, reason) = match payload {
         [] => return Ok(None),
-        [_] => return Err(FrameError::CloseCodeCut),
+        [_] => return Err(FrameError::TruncatedCloseCode),
         [high, low, reason @ ..] => (u16::from_be_bytes([*high, *low]), reason),
     };
     let code = CloseCode::new(number).ok_or(FrameError::CloseCode(number))?;

@@ -1,18 +1,21 @@
+//! Tests of the WebSocket frame reader: fragmentation, size limits, close frames and arbitrary
+//! chunking of the input.
+
 use proptest::prelude::*;
 
 use super::*;
 use crate::websocket::writer;
 
-const KEY: [u8; 4] = [0xa5, 0x5a, 0x00, 0xff];
-const LIMIT: u64 = 1_000;
+const MASK_KEY: [u8; 4] = [0xa5, 0x5a, 0x00, 0xff];
+const MAX_MESSAGE_BYTES: u64 = 1_000;
 
-/// For each whether it is the last of its message, what it is, and its payload.
+/// Frames as (FIN bit, opcode, payload).
 type Frames<'a> = &'a [(bool, Opcode, &'a [u8])];
 
-/// An event that outlives the buffer. Adjacent data is one piece: where it is cut
-/// depends on how the bytes arrived.
+/// An event or error that does not borrow the input. Adjacent data is merged, because its
+/// boundaries depend on how the input was chunked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Seen {
+enum OwnedEvent {
     Data(Vec<u8>),
     Ping(Vec<u8>),
     Pong,
@@ -20,63 +23,66 @@ enum Seen {
     Failed(FrameError),
 }
 
-fn push(seen: &mut Vec<Seen>, event: &Event<'_>) {
+fn record_event(events: &mut Vec<OwnedEvent>, event: &Event<'_>) {
     match event {
-        Event::Data(data) => match seen.last_mut() {
-            Some(Seen::Data(before)) => before.extend_from_slice(data),
-            _ => seen.push(Seen::Data(data.to_vec())),
+        Event::Data(data) => match events.last_mut() {
+            Some(OwnedEvent::Data(previous)) => previous.extend_from_slice(data),
+            _ => events.push(OwnedEvent::Data(data.to_vec())),
         },
-        Event::Ping(payload) => seen.push(Seen::Ping(payload.to_vec())),
-        Event::Pong => seen.push(Seen::Pong),
-        Event::Close(code) => seen.push(Seen::Close(code.map(CloseCode::number))),
+        Event::Ping(payload) => events.push(OwnedEvent::Ping(payload.to_vec())),
+        Event::Pong => events.push(OwnedEvent::Pong),
+        Event::Close(code) => events.push(OwnedEvent::Close(code.map(CloseCode::number))),
         Event::NeedMore => {}
     }
 }
 
-/// Reads one arrival; `false` after an error.
-fn read_arrival(reader: &mut Reader, mut input: &mut [u8], seen: &mut Vec<Seen>) -> bool {
+/// Reads one chunk of input to its end. Returns false on error.
+fn read_chunk(reader: &mut Reader, mut input: &mut [u8], events: &mut Vec<OwnedEvent>) -> bool {
     loop {
-        let before = input.len();
+        let input_len = input.len();
         match reader.read(input) {
             Ok((consumed, event)) => {
-                let more = event == Event::NeedMore;
-                assert!(consumed <= before);
-                assert!(!more || consumed == before, "input was left");
+                let needs_more = event == Event::NeedMore;
+                assert!(consumed <= input_len);
+                assert!(
+                    !needs_more || consumed == input_len,
+                    "NeedMore must consume all input"
+                );
                 assert_ne!(event, Event::Data(b""));
-                push(seen, &event);
-                if more {
+                record_event(events, &event);
+                if needs_more {
                     return true;
                 }
                 input = &mut input[consumed..];
             }
             Err(error) => {
-                seen.push(Seen::Failed(error));
+                events.push(OwnedEvent::Failed(error));
                 return false;
             }
         }
     }
 }
 
-fn read_in_parts(role: Role, stream: &[u8], cuts: &[usize]) -> Vec<Seen> {
+fn read_in_chunks(role: Role, stream: &[u8], chunk_sizes: &[usize]) -> Vec<OwnedEvent> {
     let mut stream = stream.to_vec();
-    let mut reader = Reader::new(role, LIMIT);
-    let mut seen = Vec::new();
+    let mut reader = Reader::new(role, MAX_MESSAGE_BYTES);
+    let mut events = Vec::new();
     let mut rest = stream.as_mut_slice();
-    for cut in cuts {
-        let (arrival, behind) = rest.split_at_mut((*cut).min(rest.len()));
-        if !read_arrival(&mut reader, arrival, &mut seen) {
-            return seen;
+    for chunk_size in chunk_sizes {
+        let (chunk, tail) = rest.split_at_mut((*chunk_size).min(rest.len()));
+        if !read_chunk(&mut reader, chunk, &mut events) {
+            return events;
         }
-        rest = behind;
+        rest = tail;
     }
-    read_arrival(&mut reader, rest, &mut seen);
-    // However long the stream was.
-    assert!(reader.control.capacity() <= 2 * MAX_CONTROL_BYTES);
-    seen
+    read_chunk(&mut reader, rest, &mut events);
+    // The reader's memory stays bounded regardless of the stream's length.
+    assert!(reader.control_payload.capacity() <= 2 * MAX_CONTROL_BYTES);
+    events
 }
 
-fn read_whole(role: Role, stream: &[u8]) -> Vec<Seen> {
-    read_in_parts(role, stream, &[])
+fn read_at_once(role: Role, stream: &[u8]) -> Vec<OwnedEvent> {
+    read_in_chunks(role, stream, &[])
 }
 
 fn frame(fin: bool, opcode: Opcode, payload: &[u8], key: Option<[u8; 4]>) -> Vec<u8> {
@@ -93,23 +99,23 @@ fn frame(fin: bool, opcode: Opcode, payload: &[u8], key: Option<[u8; 4]>) -> Vec
     [header.encode().as_slice(), &payload].concat()
 }
 
-/// As a client sends them.
-fn stream(frames: Frames<'_>) -> Vec<u8> {
+/// Encodes masked frames, as a client sends them.
+fn client_frames(frames: Frames<'_>) -> Vec<u8> {
     frames
         .iter()
-        .flat_map(|(fin, opcode, payload)| frame(*fin, *opcode, payload, Some(KEY)))
+        .flat_map(|(fin, opcode, payload)| frame(*fin, *opcode, payload, Some(MASK_KEY)))
         .collect()
 }
 
-fn data(payload: &[u8]) -> Seen {
-    Seen::Data(payload.to_vec())
+fn data(payload: &[u8]) -> OwnedEvent {
+    OwnedEvent::Data(payload.to_vec())
 }
 
 #[test]
-fn hands_out_the_stream_and_the_control_frames_between() {
+fn yields_data_and_interleaved_control_frames() {
     use Opcode::*;
     let long = [7; 300];
-    let input = stream(&[
+    let input = client_frames(&[
         (true, Binary, b"one"),
         (true, Binary, b""),
         (false, Binary, b"two"),
@@ -123,34 +129,34 @@ fn hands_out_the_stream_and_the_control_frames_between() {
     ]);
     let expected = [
         data(b"onetwo"),
-        Seen::Ping(b"are you there".to_vec()),
-        Seen::Pong,
+        OwnedEvent::Ping(b"are you there".to_vec()),
+        OwnedEvent::Pong,
         data(b"three"),
-        Seen::Ping(Vec::new()),
+        OwnedEvent::Ping(Vec::new()),
         data(&long),
-        Seen::Close(Some(1000)),
+        OwnedEvent::Close(Some(1000)),
     ];
-    assert_eq!(read_whole(Role::Server, &input), expected);
+    assert_eq!(read_at_once(Role::Server, &input), expected);
     assert_eq!(
-        read_in_parts(Role::Server, &input, &vec![1; input.len()]),
+        read_in_chunks(Role::Server, &input, &vec![1; input.len()]),
         expected
     );
 }
 
 #[test]
-fn data_lies_in_the_callers_buffer_behind_what_was_consumed() {
-    let mut input = stream(&[
+fn data_is_unmasked_in_place_at_end_of_consumed_input() {
+    let mut input = client_frames(&[
         (true, Opcode::Binary, b"packet"),
         (true, Opcode::Binary, b"next"),
     ]);
-    let mut reader = Reader::new(Role::Server, LIMIT);
+    let mut reader = Reader::new(Role::Server, MAX_MESSAGE_BYTES);
     let (consumed, event) = reader.read(&mut input).unwrap();
     assert_eq!((consumed, event), (12, Event::Data(b"packet")));
     assert_eq!(&input[6..12], b"packet");
 }
 
 #[test]
-fn a_client_reads_what_a_server_writes() {
+fn client_reads_server_frames() {
     let mut input = Vec::new();
     for payload in [b"first".as_slice(), b"second"] {
         let header = writer::server_header(Opcode::Binary, payload.len());
@@ -159,19 +165,23 @@ fn a_client_reads_what_a_server_writes() {
     }
     writer::write_pong(b"abc", &mut input);
     writer::write_close(Some(CloseCode::POLICY_VIOLATION), "because", &mut input);
-    let expected = [data(b"firstsecond"), Seen::Pong, Seen::Close(Some(1008))];
-    assert_eq!(read_whole(Role::Client, &input), expected);
+    let expected = [
+        data(b"firstsecond"),
+        OwnedEvent::Pong,
+        OwnedEvent::Close(Some(1008)),
+    ];
+    assert_eq!(read_at_once(Role::Client, &input), expected);
 }
 
 #[test]
-fn frames_stand_in_the_order_of_messages() {
+fn out_of_sequence_fragments_are_rejected() {
     use FrameError as E;
     use Opcode::*;
-    let table: [(Frames<'_>, FrameError); 4] = [
-        (&[(true, Continuation, b"x")], E::NothingToContinue),
+    let cases: [(Frames<'_>, FrameError); 4] = [
+        (&[(true, Continuation, b"x")], E::UnexpectedContinuation),
         (
             &[(true, Binary, b"x"), (true, Continuation, b"x")],
-            E::NothingToContinue,
+            E::UnexpectedContinuation,
         ),
         (
             &[(false, Binary, b"x"), (true, Binary, b"x")],
@@ -186,128 +196,137 @@ fn frames_stand_in_the_order_of_messages() {
             E::MessageNotFinished,
         ),
     ];
-    for (frames, error) in table {
-        let seen = read_whole(Role::Server, &stream(frames));
-        assert_eq!(seen.last(), Some(&Seen::Failed(error)));
+    for (frames, error) in cases {
+        let events = read_at_once(Role::Server, &client_frames(frames));
+        assert_eq!(events.last(), Some(&OwnedEvent::Failed(error)));
     }
-    let over = stream(&[
+    let continued_after_fin = client_frames(&[
         (false, Binary, b""),
         (true, Continuation, b""),
         (true, Continuation, b""),
     ]);
     assert_eq!(
-        read_whole(Role::Server, &over),
-        [Seen::Failed(E::NothingToContinue)]
+        read_at_once(Role::Server, &continued_after_fin),
+        [OwnedEvent::Failed(E::UnexpectedContinuation)]
     );
 }
 
 #[test]
-fn a_message_is_bounded_over_its_fragments() {
+fn size_limit_applies_across_fragments() {
     use Opcode::*;
-    let (half, more) = ([1; 500], [1; 501]);
-    let fits = stream(&[
+    let (half, over_half) = ([1; 500], [1; 501]);
+    let within_limit = client_frames(&[
         (false, Binary, &half),
         (true, Ping, b"not a part of it"),
         (true, Continuation, &half),
-        // The next message begins at zero.
+        // The count restarts with the next message.
         (true, Binary, &half),
     ]);
-    let seen = read_whole(Role::Server, &fits);
-    assert!(!matches!(seen.last(), Some(Seen::Failed(_))), "{seen:?}");
+    let events = read_at_once(Role::Server, &within_limit);
+    assert!(
+        !matches!(events.last(), Some(OwnedEvent::Failed(_))),
+        "{events:?}"
+    );
 
     let too_big = |bytes| {
-        Seen::Failed(FrameError::MessageTooBig {
+        OwnedEvent::Failed(FrameError::MessageTooBig {
             bytes,
-            limit: LIMIT,
+            limit: MAX_MESSAGE_BYTES,
         })
     };
-    let seen = read_whole(
+    let events = read_at_once(
         Role::Server,
-        &stream(&[(false, Binary, &half), (true, Continuation, &more)]),
+        &client_frames(&[(false, Binary, &half), (true, Continuation, &over_half)]),
     );
-    assert_eq!(seen, [data(&half), too_big(1_001)]);
+    assert_eq!(events, [data(&half), too_big(1_001)]);
 
-    // Not only the last two of them.
-    let thirds = stream(&[
+    // All fragments count, not just the last two.
+    let three_fragments = client_frames(&[
         (false, Binary, &half),
         (false, Continuation, b"x"),
         (true, Continuation, &half),
     ]);
-    let seen = read_whole(Role::Server, &thirds);
-    assert_eq!(seen.last(), Some(&too_big(1_001)));
+    let events = read_at_once(Role::Server, &three_fragments);
+    assert_eq!(events.last(), Some(&too_big(1_001)));
 
-    // An announcement is enough, and does not overflow.
-    let announced = [
-        stream(&[(false, Binary, &half)]),
+    // A huge length is rejected from the header alone, without overflow.
+    let huge_header = [
+        client_frames(&[(false, Binary, &half)]),
         b"\x80\xff\x7f\xff\xff\xff\xff\xff\xff\xff\x00\x00\x00\x00".to_vec(),
     ]
     .concat();
-    let seen = read_whole(Role::Server, &announced);
-    assert_eq!(seen, [data(&half), too_big(i64::MAX as u64 + 500)]);
+    let events = read_at_once(Role::Server, &huge_header);
+    assert_eq!(events, [data(&half), too_big(i64::MAX as u64 + 500)]);
 }
 
 #[test]
-fn an_unbounded_message_does_not_overflow() {
+fn message_size_saturates_without_a_limit() {
     let mut reader = Reader::new(Role::Server, u64::MAX);
     reader.message_bytes = Some(u64::MAX - 1);
-    let mut input = stream(&[(false, Opcode::Continuation, b"abc")]);
+    let mut input = client_frames(&[(false, Opcode::Continuation, b"abc")]);
     assert_eq!(reader.read(&mut input), Ok((9, Event::Data(b"abc"))));
 }
 
 #[test]
-fn close_frames_say_why() {
-    let table: [(&[u8], Seen); 9] = [
-        (b"", Seen::Close(None)),
-        (b"\x03\xe8", Seen::Close(Some(1000))),
-        (b"\x03\xe9\xc3\xa9", Seen::Close(Some(1001))),
-        (b"\x0f\xa0", Seen::Close(Some(4000))),
-        (b"\x03", Seen::Failed(FrameError::CloseCodeCut)),
-        (b"\x03\xed", Seen::Failed(FrameError::CloseCode(1005))),
-        (b"\x00\x00", Seen::Failed(FrameError::CloseCode(0))),
-        (b"\x03\xe8\xc3", Seen::Failed(FrameError::CloseReason)),
-        (b"\x03\xe8\xff", Seen::Failed(FrameError::CloseReason)),
+fn close_payload_is_parsed_and_validated() {
+    let cases: [(&[u8], OwnedEvent); 9] = [
+        (b"", OwnedEvent::Close(None)),
+        (b"\x03\xe8", OwnedEvent::Close(Some(1000))),
+        (b"\x03\xe9\xc3\xa9", OwnedEvent::Close(Some(1001))),
+        (b"\x0f\xa0", OwnedEvent::Close(Some(4000))),
+        (b"\x03", OwnedEvent::Failed(FrameError::TruncatedCloseCode)),
+        (b"\x03\xed", OwnedEvent::Failed(FrameError::CloseCode(1005))),
+        (b"\x00\x00", OwnedEvent::Failed(FrameError::CloseCode(0))),
+        (b"\x03\xe8\xc3", OwnedEvent::Failed(FrameError::CloseReason)),
+        (b"\x03\xe8\xff", OwnedEvent::Failed(FrameError::CloseReason)),
     ];
-    for (payload, expected) in table {
-        let input = stream(&[(true, Opcode::Close, payload)]);
+    for (payload, expected) in cases {
+        let input = client_frames(&[(true, Opcode::Close, payload)]);
         assert_eq!(
-            read_whole(Role::Server, &input),
+            read_at_once(Role::Server, &input),
             std::slice::from_ref(&expected)
         );
-        let cuts = vec![1; input.len()];
-        assert_eq!(read_in_parts(Role::Server, &input, &cuts), [expected]);
+        let chunk_sizes = vec![1; input.len()];
+        assert_eq!(
+            read_in_chunks(Role::Server, &input, &chunk_sizes),
+            [expected]
+        );
     }
 }
 
 #[test]
-fn nothing_is_read_after_a_close() {
-    let mut input = stream(&[(true, Opcode::Close, b""), (true, Opcode::Binary, b"late")]);
+fn input_after_close_is_ignored() {
+    let mut input = client_frames(&[(true, Opcode::Close, b""), (true, Opcode::Binary, b"late")]);
     input.extend_from_slice(b"\xff\xff\xff");
-    assert_eq!(read_whole(Role::Server, &input), [Seen::Close(None)]);
+    assert_eq!(
+        read_at_once(Role::Server, &input),
+        [OwnedEvent::Close(None)]
+    );
 }
 
 #[test]
-fn an_error_is_final() {
-    for wrong in [
+fn errors_are_final() {
+    for invalid in [
         b"\xff\xff".to_vec(),
-        stream(&[(true, Opcode::Close, b"\x03")]),
+        client_frames(&[(true, Opcode::Close, b"\x03")]),
     ] {
-        let mut reader = Reader::new(Role::Server, LIMIT);
-        let mut seen = Vec::new();
-        assert!(!read_arrival(&mut reader, &mut wrong.clone(), &mut seen));
-        let mut right = stream(&[(true, Opcode::Binary, b"x")]);
-        assert!(!read_arrival(&mut reader, &mut right, &mut seen));
-        assert_eq!(seen[0], seen[1]);
+        let mut reader = Reader::new(Role::Server, MAX_MESSAGE_BYTES);
+        let mut events = Vec::new();
+        assert!(!read_chunk(&mut reader, &mut invalid.clone(), &mut events));
+        let mut valid = client_frames(&[(true, Opcode::Binary, b"x")]);
+        assert!(!read_chunk(&mut reader, &mut valid, &mut events));
+        assert_eq!(events[0], events[1]);
     }
 }
 
 #[test]
-fn an_error_shows_with_the_first_bytes_that_make_it() {
-    let mut reader = Reader::new(Role::Server, LIMIT);
+fn error_is_reported_as_early_as_possible() {
+    let mut reader = Reader::new(Role::Server, MAX_MESSAGE_BYTES);
     assert_eq!(reader.read(&mut [0x82]), Ok((1, Event::NeedMore)));
     assert_eq!(reader.read(&mut [0x00]), Err(FrameError::Unmasked));
 }
 
-/// Frames that are mostly right, so that streams get far.
+/// Frames that are mostly valid, so that generated streams do not fail early.
 fn any_frame() -> impl Strategy<Value = Vec<u8>> {
     let opcode = prop_oneof![
         4 => Just(Opcode::Binary),
@@ -333,7 +352,7 @@ fn any_frame() -> impl Strategy<Value = Vec<u8>> {
         })
 }
 
-fn cuts() -> impl Strategy<Value = Vec<usize>> {
+fn any_chunk_sizes() -> impl Strategy<Value = Vec<usize>> {
     proptest::collection::vec(0_usize..20, 0..60)
 }
 
@@ -341,51 +360,51 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn the_same_is_read_however_it_arrives(
+    fn events_do_not_depend_on_chunking(
         frames in proptest::collection::vec(any_frame(), 0..12),
         tail in proptest::collection::vec(any::<u8>(), 0..20),
-        cuts in cuts(),
+        chunk_sizes in any_chunk_sizes(),
     ) {
         let input = [frames.concat(), tail].concat();
         prop_assert_eq!(
-            read_in_parts(Role::Server, &input, &cuts),
-            read_whole(Role::Server, &input)
+            read_in_chunks(Role::Server, &input, &chunk_sizes),
+            read_at_once(Role::Server, &input)
         );
     }
 
     #[test]
-    fn no_bytes_are_too_odd(
+    fn arbitrary_input_reads_the_same_in_any_chunking(
         input in proptest::collection::vec(any::<u8>(), 0..200),
-        cuts in cuts(),
-        server: bool,
+        chunk_sizes in any_chunk_sizes(),
+        is_server: bool,
     ) {
-        let role = if server { Role::Server } else { Role::Client };
-        prop_assert_eq!(read_in_parts(role, &input, &cuts), read_whole(role, &input));
+        let role = if is_server { Role::Server } else { Role::Client };
+        prop_assert_eq!(read_in_chunks(role, &input, &chunk_sizes), read_at_once(role, &input));
     }
 
     #[test]
-    fn payload_comes_out_as_it_went_in(
+    fn payload_round_trips(
         payloads in proptest::collection::vec(
             (proptest::collection::vec(any::<u8>(), 0..200), any::<[u8; 4]>()),
             0..8,
         ),
-        cuts in cuts(),
+        chunk_sizes in any_chunk_sizes(),
     ) {
         let mut input = Vec::new();
         let mut expected = Vec::new();
         for (payload, key) in &payloads {
             let header = writer::client_header(Opcode::Binary, payload.len(), *key);
             input.extend_from_slice(header.as_slice());
-            let from = input.len();
+            let payload_start = input.len();
             input.extend_from_slice(payload);
-            Mask::new(*key).apply(&mut input[from..]);
+            Mask::new(*key).apply(&mut input[payload_start..]);
             expected.extend_from_slice(payload);
         }
-        let seen = read_in_parts(Role::Server, &input, &cuts);
-        let expected: Vec<Seen> = match expected.as_slice() {
+        let events = read_in_chunks(Role::Server, &input, &chunk_sizes);
+        let expected: Vec<OwnedEvent> = match expected.as_slice() {
             [] => Vec::new(),
             bytes => vec![data(bytes)],
         };
-        prop_assert_eq!(seen, expected);
+        prop_assert_eq!(events, expected);
     }
 }

@@ -1,14 +1,14 @@
-//! The path in a request, and how it is compared with the configured one.
+//! Percent-encoding of the HTTP request target in a WebSocket handshake, and matching it against
+//! the listener's configured path.
 
-/// Whether the target of a request is `path`. A query is ignored, and what is
-/// percent-encoded means the same as if it were not. `None` for a broken target.
-pub(super) fn target_is(target: &[u8], path: &str) -> Option<bool> {
-    let decoded = decode(path_of(target)?)?;
+/// Whether the percent-decoded path of `target` equals `path`, ignoring any query. Returns `None`
+/// for a malformed target.
+pub(super) fn matches_path(target: &[u8], path: &str) -> Option<bool> {
+    let decoded = decode(extract_path(target)?)?;
     Some(decoded == path.as_bytes())
 }
 
-/// A path as it stands in a request. Only what has no meaning of its own in a
-/// target stays as it is.
+/// Percent-encodes a path for a request, leaving only unreserved characters and `/` unchanged.
 pub(super) fn encode(path: &str) -> String {
     let mut encoded = String::with_capacity(path.len());
     for byte in path.bytes() {
@@ -21,15 +21,15 @@ pub(super) fn encode(path: &str) -> String {
     encoded
 }
 
-/// Proxies may send the whole URI instead of its path.
-fn path_of(target: &[u8]) -> Option<&[u8]> {
+/// Extracts the path from a target, which proxies may send as an absolute URI.
+fn extract_path(target: &[u8]) -> Option<&[u8]> {
     if target
         .iter()
         .any(|byte| !byte.is_ascii_graphic() || *byte == b'#')
     {
         return None;
     }
-    let path_and_query = match without_scheme(target) {
+    let path_and_query = match strip_scheme(target) {
         Some(rest) => {
             let end = rest.iter().position(|byte| matches!(byte, b'/' | b'?'));
             &rest[end.unwrap_or(rest.len())..]
@@ -41,7 +41,7 @@ fn path_of(target: &[u8]) -> Option<&[u8]> {
     Some(if path.is_empty() { b"/" } else { path })
 }
 
-fn without_scheme(target: &[u8]) -> Option<&[u8]> {
+fn strip_scheme(target: &[u8]) -> Option<&[u8]> {
     ["http://", "https://", "ws://", "wss://"]
         .into_iter()
         .find_map(|scheme| {
@@ -72,7 +72,7 @@ fn decode(path: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn hex_digit(character: u8) -> Option<u8> {
-    // A digit in base 16 fits.
+    // The cast is lossless: a hex digit is less than 16.
     char::from(character).to_digit(16).map(|digit| digit as u8)
 }
 
@@ -83,8 +83,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compares_what_is_meant() {
-        let table = [
+    fn matches_decoded_path_ignoring_query_and_host() {
+        let cases = [
             ("/mqtt", "/mqtt", Some(true)),
             ("/mqtt?token=a?b", "/mqtt", Some(true)),
             ("/%6dqt%74", "/mqtt", Some(true)),
@@ -117,22 +117,22 @@ mod tests {
             ("/mé", "/mé", None),
             ("/m qtt", "/m qtt", None),
         ];
-        for (target, path, expected) in table {
-            assert_eq!(target_is(target.as_bytes(), path), expected, "{target}");
+        for (target, path, expected) in cases {
+            assert_eq!(matches_path(target.as_bytes(), path), expected, "{target}");
         }
     }
 
     proptest! {
         #[test]
-        fn an_encoded_path_is_the_path(path in "/[ -~é✓\\x00]{0,20}", other in "/[a%?]{0,3}") {
+        fn encoded_path_matches_only_the_original(path in "/[ -~é✓\\x00]{0,20}", other in "/[a%?]{0,3}") {
             let encoded = encode(&path);
-            prop_assert_eq!(target_is(encoded.as_bytes(), &path), Some(true));
-            prop_assert_eq!(target_is(encoded.as_bytes(), &other), Some(other == path));
+            prop_assert_eq!(matches_path(encoded.as_bytes(), &path), Some(true));
+            prop_assert_eq!(matches_path(encoded.as_bytes(), &other), Some(other == path));
         }
 
         #[test]
-        fn no_target_is_too_odd(target in proptest::collection::vec(any::<u8>(), 0..30)) {
-            let _ = target_is(&target, "/mqtt");
+        fn arbitrary_target_does_not_panic(target in proptest::collection::vec(any::<u8>(), 0..30)) {
+            let _ = matches_path(&target, "/mqtt");
         }
     }
 }

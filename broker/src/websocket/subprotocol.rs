@@ -1,18 +1,18 @@
-//! What is spoken inside the frames.
+//! The WebSocket subprotocol names that identify MQTT in `Sec-WebSocket-Protocol`.
 
 use std::fmt;
 
-/// The name under which both ends agreed on MQTT. It doesn't tell the version of
-/// MQTT: CONNECT does.
+/// The negotiated subprotocol. It does not determine the MQTT version; the CONNECT packet does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subprotocol {
-    /// `mqtt`, the name in the standard (MQTT-6.0.0-3).
+    /// `mqtt`, the name in the MQTT standard (MQTT-6.0.0-3).
     Mqtt,
-    /// `mqttv3.1`, which clients used before there was a standard.
+    /// `mqttv3.1`, used by clients that predate the standard.
     Mqttv31,
 }
 
 impl Subprotocol {
+    /// In order of preference.
     pub const ALL: [Self; 2] = [Self::Mqtt, Self::Mqttv31];
 
     pub fn as_str(self) -> &'static str {

@@ -1,49 +1,50 @@
-//! From packets to frames. Each goes out as a whole message: whoever writes knows
-//! how much it has, so nothing is gained by fragments.
+//! Builds outgoing WebSocket frames. Messages are never fragmented, because the caller always knows
+//! the payload length in advance.
 
 use super::close_code::CloseCode;
 use super::frame::{Header, HeaderBytes, MAX_CONTROL_BYTES, Opcode};
 
-/// What a server writes before a payload of this length.
+/// The header of an unmasked frame, as sent by a server.
 pub fn server_header(opcode: Opcode, payload_bytes: usize) -> HeaderBytes {
     header(opcode, payload_bytes, None)
 }
 
-/// What a client writes before a payload that it masks with `key`
+/// The header of a client's frame. The caller must mask the payload with `key`
 /// ([`super::mask::Mask`]).
 pub fn client_header(opcode: Opcode, payload_bytes: usize, key: [u8; 4]) -> HeaderBytes {
     header(opcode, payload_bytes, Some(key))
 }
 
-/// A server's answer to a ping.
+/// Appends a server's pong frame that echoes the payload of `ping`.
 pub fn write_pong(ping: &[u8], out: &mut Vec<u8>) {
     assert!(
         ping.len() <= MAX_CONTROL_BYTES,
-        "a pong of {} bytes",
+        "pong payload of {} bytes exceeds the control frame limit",
         ping.len()
     );
     out.extend_from_slice(server_header(Opcode::Pong, ping.len()).as_slice());
     out.extend_from_slice(ping);
 }
 
-/// A server's last frame. A reason that is too long is cut, between characters.
+/// Appends a server's close frame. A reason that is too long is truncated at a character boundary.
 pub fn write_close(code: Option<CloseCode>, reason: &str, out: &mut Vec<u8>) {
     let payload = close_payload(code, reason);
     out.extend_from_slice(server_header(Opcode::Close, payload.len()).as_slice());
     out.extend_from_slice(&payload);
 }
 
-/// Without a code there is no place for a reason.
+/// The payload of a close frame. It is empty without a code, because a reason can only follow a
+/// code.
 pub fn close_payload(code: Option<CloseCode>, reason: &str) -> Vec<u8> {
     let Some(code) = code else {
         return Vec::new();
     };
     let number = code.number().to_be_bytes();
-    let reason = cut(reason, MAX_CONTROL_BYTES - number.len());
+    let reason = truncate(reason, MAX_CONTROL_BYTES - number.len());
     [number.as_slice(), reason.as_bytes()].concat()
 }
 
-fn cut(text: &str, max_bytes: usize) -> &str {
+fn truncate(text: &str, max_bytes: usize) -> &str {
     let end = (0..=max_bytes)
         .rev()
         .find(|end| text.is_char_boundary(*end));
@@ -65,8 +66,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_as_short_as_they_can_be() {
-        let table: [(usize, &[u8]); 6] = [
+    fn headers_use_minimal_length_encoding() {
+        let cases: [(usize, &[u8]); 6] = [
             (0, &[0x82, 0]),
             (125, &[0x82, 125]),
             (126, &[0x82, 126, 0, 126]),
@@ -74,13 +75,13 @@ mod tests {
             (65_536, &[0x82, 127, 0, 0, 0, 0, 0, 1, 0, 0]),
             (0x1_0203_0405, &[0x82, 127, 0, 0, 0, 1, 2, 3, 4, 5]),
         ];
-        for (length, expected) in table {
+        for (length, expected) in cases {
             assert_eq!(server_header(Opcode::Binary, length).as_slice(), expected);
         }
     }
 
     #[test]
-    fn a_client_says_its_key() {
+    fn client_header_includes_masking_key() {
         let header = client_header(Opcode::Ping, 3, [1, 2, 3, 4]);
         assert_eq!(header.as_slice(), [0x89, 0x83, 1, 2, 3, 4]);
         let header = client_header(Opcode::Binary, 300, [1, 2, 3, 4]);
@@ -94,7 +95,7 @@ mod tests {
         let mut out = Vec::new();
         write_pong(b"abc", &mut out);
         write_close(Some(CloseCode::GOING_AWAY), "bye", &mut out);
-        write_close(None, "not said", &mut out);
+        write_close(None, "omitted", &mut out);
         let expected = [
             b"\x8a\x03abc".as_slice(),
             b"\x88\x05\x03\xe9bye",
@@ -105,8 +106,8 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reason_is_cut_between_characters() {
-        // 123 bytes are left for it, and the last character would need two of 122.
+    fn long_reason_is_truncated_at_char_boundary() {
+        // The reason may have 123 bytes, so the two-byte character at offset 122 does not fit.
         let reason = format!("{}{}", "x".repeat(122), "é".repeat(10));
         let payload = close_payload(Some(CloseCode::NORMAL), &reason);
         assert_eq!(payload.len(), 124);

@@ -1,4 +1,5 @@
-//! Enhanced authentication over real sockets: SCRAM-SHA-256 of MQTT 5.
+//! Tests of MQTT 5 enhanced authentication and re-authentication with SCRAM-SHA-256, over real
+//! sockets.
 
 use std::time::Duration;
 
@@ -16,16 +17,20 @@ use crate::support::{Client, SHORT_TIMEOUT, TestBroker, message};
 const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
 const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 
-fn guarded(test: &str) -> (TestBroker, UserFile) {
-    let users = UserFile::new(test, &USERS);
-    (TestBroker::guarded(users.config(false)), users)
+/// Starts a broker that accepts only `USERS`. The user file is deleted when dropped.
+fn start_broker(file_prefix: &str) -> (TestBroker, UserFile) {
+    let users = UserFile::new(file_prefix, &USERS);
+    (
+        TestBroker::with_authentication(users.auth_config(false)),
+        users,
+    )
 }
 
 fn alice() -> ScramClient<'static> {
     ScramClient::new("alice", "pencil", NONCE)
 }
 
-fn auth<'a>(reason: ReasonCode, method: &'a str, data: &'a [u8]) -> Packet<'a> {
+fn auth_packet<'a>(reason: ReasonCode, method: &'a str, data: &'a [u8]) -> Packet<'a> {
     Packet::Auth(Auth {
         reason,
         method: Some(method),
@@ -34,7 +39,7 @@ fn auth<'a>(reason: ReasonCode, method: &'a str, data: &'a [u8]) -> Packet<'a> {
     })
 }
 
-fn connect<'a>(id: &'a str, method: &'a str, data: &'a [u8]) -> Packet<'a> {
+fn connect_packet<'a>(id: &'a str, method: &'a str, data: &'a [u8]) -> Packet<'a> {
     Packet::Connect(Connect {
         auth_method: Some(method),
         auth_data: Some(data),
@@ -42,8 +47,8 @@ fn connect<'a>(id: &'a str, method: &'a str, data: &'a [u8]) -> Packet<'a> {
     })
 }
 
-/// What the broker wants to be answered.
-fn challenge(client: &mut Client) -> Vec<u8> {
+/// Expects an AUTH packet that continues the exchange, and returns the server's challenge.
+fn expect_challenge(client: &mut Client) -> Vec<u8> {
     let received = client.receive();
     match received.packet() {
         Packet::Auth(auth) => {
@@ -51,66 +56,74 @@ fn challenge(client: &mut Client) -> Vec<u8> {
             assert_eq!(auth.method, Some(METHOD));
             auth.data.unwrap().to_vec()
         }
-        other => panic!("{other:?} instead of an AUTH"),
+        other => panic!("expected an AUTH, got {other:?}"),
     }
 }
 
-/// Sends the CONNECT, and returns the client with what it was asked.
-fn begin(broker: &TestBroker, id: &str, scram: &ScramClient<'_>) -> (Client, Vec<u8>) {
-    let mut client = broker.socket(Version::V5);
-    client.send(&connect(id, METHOD, &scram.first()));
-    let asked = challenge(&mut client);
-    (client, asked)
+/// Sends CONNECT with the client-first message. Returns the client and the server's challenge.
+fn start_auth(broker: &TestBroker, id: &str, scram: &ScramClient<'_>) -> (Client, Vec<u8>) {
+    let mut client = broker.open_socket(Version::V5);
+    client.send(&connect_packet(id, METHOD, &scram.client_first()));
+    let challenge = expect_challenge(&mut client);
+    (client, challenge)
 }
 
-fn answer(client: &mut Client, scram: &mut ScramClient<'_>, asked: &[u8]) {
-    let last = scram.last(asked);
-    client.send(&auth(ReasonCode::ContinueAuthentication, METHOD, &last));
+fn send_proof(client: &mut Client, scram: &mut ScramClient<'_>, challenge: &[u8]) {
+    let client_final = scram.client_final(challenge);
+    client.send(&auth_packet(
+        ReasonCode::ContinueAuthentication,
+        METHOD,
+        &client_final,
+    ));
 }
 
-/// Goes all the way.
-fn let_in(broker: &TestBroker, id: &str, mut scram: ScramClient<'_>) -> Client {
-    let (mut client, asked) = begin(broker, id, &scram);
-    answer(&mut client, &mut scram, &asked);
+/// Runs the whole SCRAM exchange and expects the connection to be accepted.
+fn authenticate(broker: &TestBroker, id: &str, mut scram: ScramClient<'_>) -> Client {
+    let (mut client, challenge) = start_auth(broker, id, &scram);
+    send_proof(&mut client, &mut scram, &challenge);
     let received = client.receive();
     let Packet::ConnAck(connack) = received.packet() else {
-        panic!("{:?} instead of a CONNACK", received.packet());
+        panic!("expected a CONNACK, got {:?}", received.packet());
     };
     assert_eq!(connack.reason, ReasonCode::Success);
-    assert_eq!(connack.offer.auth_method, Some(METHOD));
-    assert!(scram.believes(connack.offer.auth_data.unwrap()));
+    assert_eq!(connack.capabilities.auth_method, Some(METHOD));
+    assert!(scram.verify_server_final(connack.capabilities.auth_data.unwrap()));
     client
 }
 
-fn renew(client: &mut Client, scram: &ScramClient<'_>) {
-    client.send(&auth(ReasonCode::ReAuthenticate, METHOD, &scram.first()));
+fn start_reauth(client: &mut Client, scram: &ScramClient<'_>) {
+    client.send(&auth_packet(
+        ReasonCode::ReAuthenticate,
+        METHOD,
+        &scram.client_first(),
+    ));
 }
 
 #[test]
-fn who_knows_the_password_is_let_in() {
-    let (broker, _users) = guarded("let_in");
+fn correct_password_is_accepted() {
+    let (broker, _users) = start_broker("accepted");
     for header in ["n,,", "y,,"] {
         let mut scram = alice();
         scram.gs2_header = header;
-        let mut client = let_in(&broker, "id", scram);
+        let mut client = authenticate(&broker, "id", scram);
         client.subscribe_to("a", QoS::AtLeastOnce);
         client.send(&Packet::Publish(message("a", QoS::AtMostOnce, b"1")));
-        assert_eq!(client.receive().publish().payload, b"1");
+        assert_eq!(client.receive().as_publish().payload, b"1");
     }
 }
 
 #[test]
-fn who_does_not_is_refused_and_learns_nothing() {
-    let (broker, _users) = guarded("refused");
+fn wrong_password_and_unknown_user_get_identical_refusals() {
+    let (broker, _users) = start_broker("refused");
     let mut refusals = Vec::new();
     for (user, password) in [("alice", "Pencil"), ("nobody", "pencil"), ("bob", "pencil")] {
         let mut scram = ScramClient::new(user, password, NONCE);
-        let (mut client, asked) = begin(&broker, "id", &scram);
-        answer(&mut client, &mut scram, &asked);
+        let (mut client, challenge) = start_auth(&broker, "id", &scram);
+        send_proof(&mut client, &mut scram, &challenge);
         let received = client.receive();
         match received.packet() {
             Packet::ConnAck(connack) => assert_eq!(connack.reason, ReasonCode::NotAuthorized),
-            other => panic!("{other:?} instead of a CONNACK"),
+            other => panic!("expected a CONNACK, got {other:?}"),
         }
         client.expect_closed();
         refusals.push(received.body);
@@ -118,69 +131,81 @@ fn who_does_not_is_refused_and_learns_nothing() {
     assert!(refusals.iter().all(|refusal| *refusal == refusals[0]));
 }
 
-/// A proof is of one challenge, and no two are the same.
+/// Every challenge is unique, so a proof from one connection is invalid on another.
 #[test]
-fn no_challenge_comes_twice() {
-    let (broker, _users) = guarded("fresh");
-    let (_first, asked) = begin(&broker, "id", &alice());
-    let (mut other, asked_other) = begin(&broker, "id", &alice());
-    assert_ne!(asked, asked_other);
-    answer(&mut other, &mut alice(), &asked);
+fn proof_cannot_be_replayed() {
+    let (broker, _users) = start_broker("fresh");
+    let (_first_client, challenge) = start_auth(&broker, "id", &alice());
+    let (mut other, other_challenge) = start_auth(&broker, "id", &alice());
+    assert_ne!(challenge, other_challenge);
+    send_proof(&mut other, &mut alice(), &challenge);
     other.expect_refusal(ReasonCode::NotAuthorized);
 }
 
 #[test]
-fn what_a_client_may_begin_with() {
-    let (broker, _users) = guarded("begin");
-    let first = alice().first();
+fn invalid_auth_method_or_data_in_connect_is_refused() {
+    let (broker, _users) = start_broker("begin");
+    let client_first = alice().client_first();
     for (method, data, reason) in [
-        ("PLAIN", &first[..], ReasonCode::BadAuthenticationMethod),
-        ("scram-sha-256", &first, ReasonCode::BadAuthenticationMethod),
-        ("", &first, ReasonCode::BadAuthenticationMethod),
+        (
+            "PLAIN",
+            &client_first[..],
+            ReasonCode::BadAuthenticationMethod,
+        ),
+        (
+            "scram-sha-256",
+            &client_first,
+            ReasonCode::BadAuthenticationMethod,
+        ),
+        ("", &client_first, ReasonCode::BadAuthenticationMethod),
         (METHOD, b"", ReasonCode::NotAuthorized),
         (METHOD, b"\xff\0", ReasonCode::NotAuthorized),
         (METHOD, &[b'n'; 60_000], ReasonCode::NotAuthorized),
     ] {
-        let mut client = broker.socket(Version::V5);
-        client.send(&connect("id", method, data));
+        let mut client = broker.open_socket(Version::V5);
+        client.send(&connect_packet("id", method, data));
         client.expect_refusal(reason);
     }
-    let mut client = broker.socket(Version::V5);
+    let mut client = broker.open_socket(Version::V5);
     client.send(&Packet::Connect(Connect {
         auth_method: Some(METHOD),
         ..Connect::new(Version::V5, "id")
     }));
     client.expect_refusal(ReasonCode::NotAuthorized);
-    let open = TestBroker::guarded(AuthenticationConfig::default());
-    let mut client = open.socket(Version::V5);
-    client.send(&connect("id", METHOD, &first));
+    let broker_without_users = TestBroker::with_authentication(AuthenticationConfig::default());
+    let mut client = broker_without_users.open_socket(Version::V5);
+    client.send(&connect_packet("id", METHOD, &client_first));
     client.expect_refusal(ReasonCode::BadAuthenticationMethod);
 }
 
 #[test]
-fn what_must_not_come_before_the_connack() {
-    let (broker, _users) = guarded("before_connack");
-    let first = alice().first();
+fn unexpected_packet_during_authentication_is_refused() {
+    let (broker, _users) = start_broker("before_connack");
+    let client_first = alice().client_first();
     let packets = [
-        connect("id", METHOD, &first),
+        connect_packet("id", METHOD, &client_first),
         Packet::Connect(Connect::new(Version::V5, "id")),
         Packet::Publish(message("a", QoS::AtMostOnce, b"1")),
         Packet::PingReq,
-        auth(ReasonCode::ReAuthenticate, METHOD, &first),
-        auth(ReasonCode::Success, METHOD, &first),
-        auth(ReasonCode::ContinueAuthentication, "PLAIN", &first),
+        auth_packet(ReasonCode::ReAuthenticate, METHOD, &client_first),
+        auth_packet(ReasonCode::Success, METHOD, &client_first),
+        auth_packet(ReasonCode::ContinueAuthentication, "PLAIN", &client_first),
     ];
     for packet in packets {
-        let (mut client, _) = begin(&broker, "id", &alice());
+        let (mut client, _) = start_auth(&broker, "id", &alice());
         client.send(&packet);
         client.expect_refusal(ReasonCode::ProtocolError);
-        // As well if it does not wait to be asked.
-        let mut client = broker.socket(Version::V5);
+        // The same applies if the packet is pipelined behind the CONNECT.
+        let mut client = broker.open_socket(Version::V5);
         let mut bytes = Vec::new();
-        encode(Version::V5, &connect("id", METHOD, &first), &mut bytes);
+        encode(
+            Version::V5,
+            &connect_packet("id", METHOD, &client_first),
+            &mut bytes,
+        );
         encode(Version::V5, &packet, &mut bytes);
         client.send_bytes(&bytes);
-        challenge(&mut client);
+        expect_challenge(&mut client);
         client.expect_refusal(ReasonCode::ProtocolError);
     }
     for (bytes, reason) in [
@@ -193,195 +218,201 @@ fn what_must_not_come_before_the_connack() {
         ),
         (&[0xf0, 0xff, 0xff, 0xff, 0x7f], ReasonCode::PacketTooLarge),
     ] {
-        let (mut client, _) = begin(&broker, "id", &alice());
+        let (mut client, _) = start_auth(&broker, "id", &alice());
         client.send_bytes(bytes);
         client.expect_refusal(reason);
     }
-    let (mut client, _) = begin(&broker, "id", &alice());
+    let (mut client, _) = start_auth(&broker, "id", &alice());
     client.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
     client.expect_closed();
 }
 
 #[test]
-fn who_does_not_answer_is_not_waited_for() {
+fn unanswered_challenge_times_out() {
     let users = UserFile::new("silent", &USERS);
-    let broker = TestBroker::configured(|config| {
-        config.authentication = users.config(false);
+    let broker = TestBroker::with_config(|config| {
+        config.authentication = users.auth_config(false);
         config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
     });
-    let (mut client, _) = begin(&broker, "id", &alice());
+    let (mut client, _) = start_auth(&broker, "id", &alice());
     client.expect_closed();
 }
 
 #[test]
-fn an_auth_that_nobody_asked_for() {
-    let users = UserFile::new("unasked", &USERS);
-    let broker = TestBroker::guarded(users.config(true));
-    let first = alice().first();
-    let begins = auth(ReasonCode::ReAuthenticate, METHOD, &first);
-    let goes_on = auth(ReasonCode::ContinueAuthentication, METHOD, &first);
-    for packet in [&begins, &goes_on] {
+fn unexpected_auth_packet_closes_connection() {
+    let users = UserFile::new("unexpected", &USERS);
+    let broker = TestBroker::with_authentication(users.auth_config(true));
+    let client_first = alice().client_first();
+    let reauth_packet = auth_packet(ReasonCode::ReAuthenticate, METHOD, &client_first);
+    let continue_packet = auth_packet(ReasonCode::ContinueAuthentication, METHOD, &client_first);
+    for packet in [&reauth_packet, &continue_packet] {
         let mut client = broker.client(Version::V5, "without a method");
         client.send(packet);
-        client.expect_end(ReasonCode::ProtocolError);
-        let mut client = broker.socket(Version::V5);
+        client.expect_disconnect(ReasonCode::ProtocolError);
+        let mut client = broker.open_socket(Version::V5);
         client.send(packet);
         client.expect_closed();
     }
-    let others = [
-        goes_on,
-        auth(ReasonCode::Success, METHOD, &first),
-        auth(ReasonCode::ReAuthenticate, "PLAIN", &first),
+    let invalid_packets = [
+        continue_packet,
+        auth_packet(ReasonCode::Success, METHOD, &client_first),
+        auth_packet(ReasonCode::ReAuthenticate, "PLAIN", &client_first),
     ];
-    for packet in &others {
-        let mut client = let_in(&broker, "alice", alice());
+    for packet in &invalid_packets {
+        let mut client = authenticate(&broker, "alice", alice());
         client.send(packet);
-        client.expect_end(ReasonCode::ProtocolError);
+        client.expect_disconnect(ReasonCode::ProtocolError);
     }
-    let mut client = let_in(&broker, "alice", alice());
-    renew(&mut client, &alice());
-    challenge(&mut client);
-    renew(&mut client, &alice());
-    client.expect_end(ReasonCode::ProtocolError);
-    let mut client = let_in(&broker, "alice", alice());
-    renew(&mut client, &alice());
-    challenge(&mut client);
-    client.send(&auth(ReasonCode::ContinueAuthentication, "PLAIN", &first));
-    client.expect_end(ReasonCode::ProtocolError);
+    let mut client = authenticate(&broker, "alice", alice());
+    start_reauth(&mut client, &alice());
+    expect_challenge(&mut client);
+    start_reauth(&mut client, &alice());
+    client.expect_disconnect(ReasonCode::ProtocolError);
+    let mut client = authenticate(&broker, "alice", alice());
+    start_reauth(&mut client, &alice());
+    expect_challenge(&mut client);
+    client.send(&auth_packet(
+        ReasonCode::ContinueAuthentication,
+        "PLAIN",
+        &client_first,
+    ));
+    client.expect_disconnect(ReasonCode::ProtocolError);
     let mut client = broker.client(Version::V3_1_1, "old");
     client.send_bytes(&[0xf0, 0x00]);
     client.expect_closed();
 }
 
 #[test]
-fn traffic_goes_on_while_a_client_shows_again_who_it_is() {
-    let (broker, _users) = guarded("renewed");
-    let mut client = let_in(&broker, "alice", alice());
+fn messages_flow_during_reauthentication() {
+    let (broker, _users) = start_broker("renewed");
+    let mut client = authenticate(&broker, "alice", alice());
     client.subscribe_to("a", QoS::AtLeastOnce);
-    let mut other = let_in(&broker, "bob", ScramClient::new("bob", "rubber", NONCE));
+    let mut other = authenticate(&broker, "bob", ScramClient::new("bob", "rubber", NONCE));
     for _ in 0..3 {
         let mut scram = alice();
-        renew(&mut client, &scram);
-        let asked = challenge(&mut client);
+        start_reauth(&mut client, &scram);
+        let challenge = expect_challenge(&mut client);
         other.publish(&message("a", QoS::AtLeastOnce, b"1"));
         let received = client.receive();
-        client.acknowledge(&received.publish());
+        client.acknowledge(&received.as_publish());
         client.send(&Packet::Publish(message("a", QoS::AtMostOnce, b"2")));
-        assert_eq!(client.receive().publish().payload, b"2");
-        answer(&mut client, &mut scram, &asked);
+        assert_eq!(client.receive().as_publish().payload, b"2");
+        send_proof(&mut client, &mut scram, &challenge);
         let received = client.receive();
-        let Packet::Auth(end) = received.packet() else {
-            panic!("{:?} instead of an AUTH", received.packet());
+        let Packet::Auth(success) = received.packet() else {
+            panic!("expected an AUTH, got {:?}", received.packet());
         };
         assert_eq!(
-            (end.reason, end.method),
+            (success.reason, success.method),
             (ReasonCode::Success, Some(METHOD))
         );
-        assert!(scram.believes(end.data.unwrap()));
-        client.expect_silence();
+        assert!(scram.verify_server_final(success.data.unwrap()));
+        client.expect_nothing_pending();
     }
 }
 
 #[test]
-fn who_fails_to_is_sent_away() {
-    let (broker, users) = guarded("failed");
-    let mut client = let_in(&broker, "alice", alice());
-    renew(
+fn failed_reauthentication_disconnects_client() {
+    let (broker, users) = start_broker("failed");
+    let mut client = authenticate(&broker, "alice", alice());
+    start_reauth(
         &mut client,
         &ScramClient::new("alice,", "pencil", "bad nonce"),
     );
-    client.expect_end(ReasonCode::NotAuthorized);
+    client.expect_disconnect(ReasonCode::NotAuthorized);
     for (user, password) in [("alice", "Pencil"), ("bob", "rubber"), ("nobody", "pencil")] {
-        let mut client = let_in(&broker, "alice", alice());
+        let mut client = authenticate(&broker, "alice", alice());
         let mut scram = ScramClient::new(user, password, NONCE);
-        renew(&mut client, &scram);
-        let asked = challenge(&mut client);
-        answer(&mut client, &mut scram, &asked);
-        client.expect_end(ReasonCode::NotAuthorized);
+        start_reauth(&mut client, &scram);
+        let challenge = expect_challenge(&mut client);
+        send_proof(&mut client, &mut scram, &challenge);
+        client.expect_disconnect(ReasonCode::NotAuthorized);
     }
-    // Whoever is no user any more stays until he is asked.
-    let mut client = let_in(&broker, "alice", alice());
+    // A removed user stays connected until it re-authenticates.
+    let mut client = authenticate(&broker, "alice", alice());
     users.write(&quorate_broker::user_line("bob", "rubber", 4096).unwrap());
     assert_eq!(broker.broker().reload_users().unwrap(), 1);
-    client.expect_silence();
+    client.expect_nothing_pending();
     let mut scram = alice();
-    renew(&mut client, &scram);
-    let asked = challenge(&mut client);
-    answer(&mut client, &mut scram, &asked);
-    client.expect_end(ReasonCode::NotAuthorized);
+    start_reauth(&mut client, &scram);
+    let challenge = expect_challenge(&mut client);
+    send_proof(&mut client, &mut scram, &challenge);
+    client.expect_disconnect(ReasonCode::NotAuthorized);
 }
 
-/// What one connection began, the next one cannot end.
+/// A new connection to the same session cannot finish a re-authentication that the previous
+/// connection started.
 #[test]
-fn an_authentication_ends_with_its_connection() {
-    let (broker, _users) = guarded("left");
+fn reauthentication_does_not_survive_reconnect() {
+    let (broker, _users) = start_broker("left");
     let mut scram = alice();
-    let first = scram.first();
+    let client_first = scram.client_first();
     let connect = Connect {
         session_expiry_s: Some(60),
         clean_start: false,
         auth_method: Some(METHOD),
-        auth_data: Some(&first),
+        auth_data: Some(&client_first),
         ..Connect::new(Version::V5, "alice")
     };
-    let mut asked = Vec::new();
+    let mut renewal_challenge = Vec::new();
     for _ in 0..2 {
-        let mut client = broker.socket(Version::V5);
+        let mut client = broker.open_socket(Version::V5);
         client.send(&Packet::Connect(connect.clone()));
-        let of_connect = challenge(&mut client);
-        answer(&mut client, &mut scram, &of_connect);
+        let connect_challenge = expect_challenge(&mut client);
+        send_proof(&mut client, &mut scram, &connect_challenge);
         client.receive();
-        if !asked.is_empty() {
-            answer(&mut client, &mut scram, &asked);
-            return client.expect_end(ReasonCode::ProtocolError);
+        if !renewal_challenge.is_empty() {
+            send_proof(&mut client, &mut scram, &renewal_challenge);
+            return client.expect_disconnect(ReasonCode::ProtocolError);
         }
-        renew(&mut client, &alice());
-        asked = challenge(&mut client);
+        start_reauth(&mut client, &alice());
+        renewal_challenge = expect_challenge(&mut client);
     }
 }
 
-/// Both ask for the same free id in the same turn: whoever loses the claim must not take
-/// over from who has won it.
+/// An authenticated and an anonymous client claim the same free client ID in one iteration of the
+/// event loop. The loser must be refused rather than take over from the winner.
 #[test]
-fn of_two_users_at_once_one_gets_the_id() {
+fn only_one_of_two_racing_users_gets_the_client_id() {
     let users = UserFile::new("race", &USERS);
-    let broker = TestBroker::guarded(users.config(true));
+    let broker = TestBroker::with_authentication(users.auth_config(true));
     let mut bystander = broker.client(Version::V5, "bystander");
     for id in ["1", "2", "3", "4"] {
         let mut scram = alice();
-        let (mut named, asked) = begin(&broker, id, &scram);
-        let mut nameless = broker.socket(Version::V5);
+        let (mut authenticated, challenge) = start_auth(&broker, id, &scram);
+        let mut anonymous = broker.open_socket(Version::V5);
         let connect = Packet::Connect(Connect::new(Version::V5, id));
-        // The reactor stands still at its next proposal for as long as that is looked at.
-        broker.plane.view(&mut |_| {
+        // `view` holds the state lock, so the bystander's SUBSCRIBE blocks the reactor until both
+        // clients' packets have been sent.
+        broker.control_plane.view(&mut |_| {
             bystander.send_bytes(&[0x82, 0x07, 0, 1, 0, 0, 1, id.as_bytes()[0], 0]);
             std::thread::sleep(Duration::from_millis(50));
-            answer(&mut named, &mut scram, &asked);
-            nameless.send(&connect);
+            send_proof(&mut authenticated, &mut scram, &challenge);
+            anonymous.send(&connect);
             std::thread::sleep(Duration::from_millis(50));
         });
-        let mut codes = [&mut named, &mut nameless].map(|client| client.receive().body[1]);
+        let mut codes = [&mut authenticated, &mut anonymous].map(|client| client.receive().body[1]);
         codes.sort_unstable();
         assert_eq!(codes, [0, ReasonCode::NotAuthorized.byte()]);
         bystander.receive();
     }
 }
 
-/// Who is late because it had to show who it is was not overtaken by itself, and is told why it
-/// does not get the id.
+/// A client that loses its client ID to another user while authenticating must get a refusal, not
+/// be dropped as if it had been superseded by its own newer connection.
 #[test]
-fn the_id_that_another_user_took_meanwhile_is_refused() {
+fn client_id_claimed_by_another_user_during_authentication_is_refused() {
     let users = UserFile::new("late", &USERS);
-    let broker = TestBroker::guarded(users.config(true));
+    let broker = TestBroker::with_authentication(users.auth_config(true));
     let mut scram = alice();
-    let (mut named, asked) = begin(&broker, "id", &scram);
-    broker.plane.hold_back();
-    let mut nameless = broker.socket(Version::V5);
-    nameless.send(&Packet::Connect(Connect::new(Version::V5, "id")));
-    broker.plane.wait_for_undecided(1);
-    answer(&mut named, &mut scram, &asked);
-    broker.plane.wait_for_undecided(2);
-    broker.plane.decide_all();
-    assert_eq!(nameless.receive().body[1], 0);
-    named.expect_refusal(ReasonCode::NotAuthorized);
+    let (mut authenticated, challenge) = start_auth(&broker, "id", &scram);
+    broker.control_plane.pause_commits();
+    let mut anonymous = broker.open_socket(Version::V5);
+    anonymous.send(&Packet::Connect(Connect::new(Version::V5, "id")));
+    broker.control_plane.wait_for_pending_proposals(1);
+    send_proof(&mut authenticated, &mut scram, &challenge);
+    broker.control_plane.wait_for_pending_proposals(2);
+    broker.control_plane.resume_commits();
+    assert_eq!(anonymous.receive().body[1], 0);
+    authenticated.expect_refusal(ReasonCode::NotAuthorized);
 }

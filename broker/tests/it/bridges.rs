@@ -1,4 +1,5 @@
-//! Clients that set the bridge bit of the protocol level.
+//! Tests of bridge clients, which set the high bit of the protocol level in CONNECT (a Mosquitto
+//! extension to MQTT 3).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::encode;
@@ -13,14 +14,14 @@ fn connect_bridge(broker: &TestBroker, connect: Connect<'_>) -> Client {
     encode(version, &Packet::Connect(connect), &mut bytes);
     // The level follows the fixed header and the length-prefixed protocol name.
     bytes[4 + version.protocol_name().len()] |= 0x80;
-    let mut bridge = broker.socket(version);
+    let mut bridge = broker.open_socket(version);
     bridge.send_bytes(&bytes);
     let connack = bridge.receive();
-    assert_eq!((connack.first, &connack.body[1..]), (0x20, &[0][..]));
+    assert_eq!((connack.first_byte, &connack.body[1..]), (0x20, &[0][..]));
     bridge
 }
 
-fn retained<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
+fn retained_message<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
     Publish {
         retain: true,
         ..message(topic, QoS::AtLeastOnce, payload)
@@ -32,7 +33,7 @@ fn bridge_subscriptions_are_no_local_and_retain_as_published() {
     for version in [Version::V3_1, Version::V3_1_1] {
         for clean_start in [true, false] {
             let broker = TestBroker::start();
-            broker.plane.keep_messages();
+            broker.control_plane.enable_message_log();
             let connect = Connect {
                 clean_start,
                 ..Connect::new(version, "bridge")
@@ -44,10 +45,10 @@ fn bridge_subscriptions_are_no_local_and_retain_as_published() {
             }
             let mut other = broker.client(version, "other");
             other.publish(&message("t", QoS::AtLeastOnce, b"plain"));
-            assert!(!bridge.take_message("t", b"plain").publish().retain);
-            other.publish(&retained("t", b"retained"));
-            assert!(bridge.take_message("t", b"retained").publish().retain);
-            bridge.expect_silence();
+            assert!(!bridge.expect_and_ack("t", b"plain").as_publish().retain);
+            other.publish(&retained_message("t", b"retained"));
+            assert!(bridge.expect_and_ack("t", b"retained").as_publish().retain);
+            bridge.expect_nothing_pending();
         }
     }
 }
@@ -58,8 +59,8 @@ fn bridge_can_join_a_shared_subscription() {
     let mut bridge = connect_bridge(&broker, Connect::new(Version::V3_1_1, "bridge"));
     bridge.subscribe_to("$share/g/t", QoS::AtLeastOnce);
     let mut other = broker.client(Version::V5, "other");
-    other.publish(&retained("t", b"x"));
-    assert!(bridge.take_message("t", b"x").publish().retain);
+    other.publish(&retained_message("t", b"x"));
+    assert!(bridge.expect_and_ack("t", b"x").as_publish().retain);
 }
 
 #[test]
@@ -78,8 +79,8 @@ fn bridge_reports_its_state_by_publish_and_will() {
         properties: Default::default(),
     });
     let mut bridge = connect_bridge(&broker, connect);
-    bridge.publish(&retained(STATE, b"1"));
-    monitor.take_message(STATE, b"1");
-    bridge.vanish();
-    monitor.take_message(STATE, b"0");
+    bridge.publish(&retained_message(STATE, b"1"));
+    monitor.expect_and_ack(STATE, b"1");
+    bridge.close_without_disconnect();
+    monitor.expect_and_ack(STATE, b"0");
 }

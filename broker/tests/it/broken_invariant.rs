@@ -1,4 +1,4 @@
-//! A reactor that finds what must not be.
+//! Checks that a broken internal invariant stops the broker and that the panic reaches its owner.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -13,51 +13,56 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{Client, TestBroker};
 
-const NOTHING: Committed = Committed {
+const NO_REPLIES: Committed = Committed {
     revision: Revision::new(1),
     replies: Vec::new(),
 };
 
-/// Answers fewer commands than it was given.
-struct Forgetful {
-    /// On a thread that is not the broker's, and whose end tells nobody anything.
-    on_its_own_thread: bool,
+/// Violates the `ControlPlane` contract by returning fewer replies than there were commands.
+struct FaultyControlPlane {
+    /// Whether to run the callback on a detached thread, where a panic would go unnoticed.
+    replies_on_other_thread: bool,
 }
 
-impl ControlPlane for Forgetful {
+impl ControlPlane for FaultyControlPlane {
     fn propose(&self, _: Vec<Command>, done: ProposalCallback) {
-        match self.on_its_own_thread {
-            true => drop(std::thread::spawn(|| done(Ok(NOTHING)))),
-            false => done(Ok(NOTHING)),
+        match self.replies_on_other_thread {
+            true => drop(std::thread::spawn(|| done(Ok(NO_REPLIES)))),
+            false => done(Ok(NO_REPLIES)),
         }
     }
 
     fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
 
-    fn when_heeded(&self, _: Revision, _: VisibilityWait, then: Box<dyn FnOnce(bool) + Send>) {
-        then(true);
+    fn when_visible(&self, _: Revision, _: VisibilityWait, done: Box<dyn FnOnce(bool) + Send>) {
+        done(true);
     }
 }
 
 #[test]
-fn a_broker_that_cannot_go_on_says_so() {
-    for on_its_own_thread in [false, true] {
-        ends_with_a_word(Forgetful { on_its_own_thread });
+fn missing_replies_stop_the_broker_with_a_panic() {
+    for replies_on_other_thread in [false, true] {
+        assert_broker_panics(FaultyControlPlane {
+            replies_on_other_thread,
+        });
     }
 }
 
-fn ends_with_a_word(plane: Forgetful) {
-    let broker = Broker::start(TestBroker::config(), Arc::new(plane)).unwrap();
+fn assert_broker_panics(control_plane: FaultyControlPlane) {
+    let broker = Broker::start(TestBroker::default_config(), Arc::new(control_plane)).unwrap();
     assert!(broker.is_serving());
     let mut client = Client::open(broker.addresses()[0], Version::V5);
     client.send(&Packet::Connect(Connect::new(Version::V5, "client")));
-    let patience = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(20);
     while broker.is_serving() {
-        assert!(Instant::now() < patience, "the broker serves on");
+        assert!(Instant::now() < deadline, "broker is still serving");
         std::thread::sleep(Duration::from_millis(10));
     }
-    let drained = catch_unwind(AssertUnwindSafe(|| broker.drain()));
-    let panic = drained.expect_err("it ended well");
-    let said = panic.downcast_ref::<String>().unwrap();
-    assert!(said.contains("a reply for each command"), "{said}");
+    let drain_result = catch_unwind(AssertUnwindSafe(|| broker.drain()));
+    let panic = drain_result.expect_err("drain should propagate the panic");
+    let panic_message = panic.downcast_ref::<String>().unwrap();
+    assert!(
+        panic_message.contains("a reply for each command"),
+        "{panic_message}"
+    );
 }

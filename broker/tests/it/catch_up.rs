@@ -20,14 +20,14 @@ fn resume(broker: &TestBroker, id: &str) -> Client {
 #[test]
 fn lagging_sessions_share_reads_and_receive_their_backlog_in_order() {
     let broker = TestBroker::start();
-    broker.plane.keep_messages();
+    broker.control_plane.enable_message_log();
     let ids: Vec<String> = (0..SESSIONS).map(|n| format!("device{n}")).collect();
     for id in &ids {
         let mut device = resume(&broker, id);
         device.subscribe_to(id, QoS::AtLeastOnce);
         device.subscribe_to("all", QoS::AtLeastOnce);
-        device.leave();
-        broker.plane.session_when_left(id);
+        device.disconnect();
+        broker.control_plane.wait_for_offline_session(id);
     }
     let mut publisher = broker.client(Version::V5, "publisher");
     for sequence in 0..MESSAGES_PER_SESSION {
@@ -36,16 +36,16 @@ fn lagging_sessions_share_reads_and_receive_their_backlog_in_order() {
         }
     }
 
-    broker.plane.log.stall_until_next_write();
+    broker.control_plane.log.stall_until_next_write();
     let mut devices: Vec<Client> = ids.iter().map(|id| resume(&broker, id)).collect();
-    let reads = broker.plane.log.pending_reads();
+    let reads = broker.control_plane.log.pending_read_count();
     assert!(reads < SESSIONS / 2, "{reads} reads are in flight");
 
     publisher.publish(&message("all", QoS::AtLeastOnce, b"last"));
     for (id, device) in ids.iter().zip(&mut devices) {
         for sequence in 0..MESSAGES_PER_SESSION {
-            device.take_message(id, &[sequence]);
+            device.expect_and_ack(id, &[sequence]);
         }
-        device.take_message("all", b"last");
+        device.expect_and_ack("all", b"last");
     }
 }

@@ -1,21 +1,25 @@
-//! Integration tests, linked as one binary.
+//! Integration tests of the broker, linked as one binary.
+//!
+//! They run a real broker on loopback sockets against an in-memory cluster (see `support`).
+//! `conformance` checks the normative statements of the MQTT standard; each other module covers one
+//! feature.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod authentication;
 mod bridges;
 mod broken_invariant;
-mod carriers;
 mod catch_up;
 mod conformance;
-mod kept_sessions;
-mod neighbours;
 mod operator;
 mod packet_order;
 mod passwords;
+mod peers;
+mod persistent_sessions;
 mod quic;
 mod reactors;
 mod replays;
 mod retained_order;
 mod smoke;
 mod support;
+mod transports;

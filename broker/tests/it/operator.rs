@@ -1,5 +1,5 @@
-//! What an operator sets beyond the limits of a session: how much is retained, who is
-//! banned, where clients are sent.
+//! Tests of broker-wide operator settings: the retained message quota, bans, and the server
+//! reference sent on shutdown.
 
 use std::sync::atomic::Ordering;
 
@@ -16,117 +16,137 @@ use quorate_mqtt::version::Version;
 use crate::support::users::UserFile;
 use crate::support::{self, Client, TestBroker, VERSIONS, message};
 
-fn kept<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<'a> {
+fn retained_message<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<'a> {
     Publish {
         retain: true,
         ..message(topic, qos, payload)
     }
 }
 
-/// Publishes, and returns what the acknowledgement says.
-fn publish(client: &mut Client, publish: &Publish<'_>) -> ReasonCode {
-    client.send(&Packet::Publish(publish.clone()));
+/// Publishes and returns the reason code of the PUBACK or PUBREC.
+fn publish_for_reason_code(client: &mut Client, packet: &Publish<'_>) -> ReasonCode {
+    client.send(&Packet::Publish(packet.clone()));
     match client.receive().packet() {
         Packet::PubAck(ack) | Packet::PubRec(ack) => ack.reason,
-        other => panic!("{other:?} instead of an acknowledgement"),
+        other => panic!("expected an acknowledgement, got {other:?}"),
     }
 }
 
-fn keeping(messages: u32, bytes: u64) -> TestBroker {
-    TestBroker::configured(|config| config.retained_bound = RetainedQuota { messages, bytes })
+fn broker_with_retained_quota(messages: u32, bytes: u64) -> TestBroker {
+    TestBroker::with_config(|config| config.retained_quota = RetainedQuota { messages, bytes })
 }
 
-fn retained(broker: &TestBroker) -> usize {
+fn retained_count(broker: &TestBroker) -> usize {
     let mut count = 0;
-    broker.plane.view(&mut |view| count = view.retained_count());
+    broker
+        .control_plane
+        .view(&mut |view| count = view.retained_count());
     count
 }
 
 #[test]
-fn what_is_retained_keeps_to_its_bounds() {
-    // Three of a topic of one letter and a payload of 35 bytes weigh 300.
+fn retained_quota_limits_count_and_bytes() {
+    // A message with a one-letter topic and a 35-byte payload counts as 100 bytes, so both quotas
+    // allow three.
     for (messages, bytes) in [(3, 10_000), (100, 300)] {
-        let broker = keeping(messages, bytes);
+        let broker = broker_with_retained_quota(messages, bytes);
         let mut watcher = broker.client(Version::V5, "watcher");
         watcher.subscribe_to("#", QoS::AtMostOnce);
         let mut client = broker.client(Version::V5, "client");
         let payload = [b'x'; 35];
         for topic in ["a", "b", "c"] {
-            let reason = publish(&mut client, &kept(topic, QoS::AtLeastOnce, &payload));
+            let reason = publish_for_reason_code(
+                &mut client,
+                &retained_message(topic, QoS::AtLeastOnce, &payload),
+            );
             assert_eq!(reason, ReasonCode::Success);
         }
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            let reason = publish(&mut client, &kept("d", qos, &payload));
+            let reason =
+                publish_for_reason_code(&mut client, &retained_message("d", qos, &payload));
             assert_eq!(reason, ReasonCode::QuotaExceeded);
         }
-        // Nobody could be told: the message goes its way and is not kept.
-        client.send(&Packet::Publish(kept("d", QoS::AtMostOnce, &payload)));
+        // QoS 0 and MQTT 3 cannot report an error, so the message is delivered but not retained.
+        client.send(&Packet::Publish(retained_message(
+            "d",
+            QoS::AtMostOnce,
+            &payload,
+        )));
         for version in [Version::V3_1, Version::V3_1_1] {
-            let mut old = broker.client(version, "old");
-            old.publish(&kept("d", QoS::AtLeastOnce, &payload));
-            old.publish(&kept("d", QoS::ExactlyOnce, &payload));
+            let mut v3_client = broker.client(version, "old");
+            v3_client.publish(&retained_message("d", QoS::AtLeastOnce, &payload));
+            v3_client.publish(&retained_message("d", QoS::ExactlyOnce, &payload));
         }
         for topic in ["a", "b", "c"].into_iter().chain(["d"; 7]) {
-            watcher.take_message(topic, &payload);
+            watcher.expect_and_ack(topic, &payload);
         }
-        assert_eq!(retained(&broker), 3);
+        assert_eq!(retained_count(&broker), 3);
         let not_retained = broker
             .broker()
             .metrics()
             .not_retained
             .load(Ordering::SeqCst);
         assert_eq!(not_retained, 7);
-        // In the place of another there is room, and after one is gone.
-        let reason = publish(&mut client, &kept("c", QoS::AtLeastOnce, &payload));
+        // Replacing a message fits into the quota, and deleting one frees space for another.
+        let reason = publish_for_reason_code(
+            &mut client,
+            &retained_message("c", QoS::AtLeastOnce, &payload),
+        );
         assert_eq!(reason, ReasonCode::Success);
-        client.publish(&kept("a", QoS::AtLeastOnce, b""));
-        let reason = publish(&mut client, &kept("d", QoS::AtLeastOnce, &payload));
+        client.publish(&retained_message("a", QoS::AtLeastOnce, b""));
+        let reason = publish_for_reason_code(
+            &mut client,
+            &retained_message("d", QoS::AtLeastOnce, &payload),
+        );
         assert_eq!(reason, ReasonCode::Success);
     }
 }
 
-/// None of them is decided when the last has been read.
+/// The quota also holds for a burst whose messages are read before earlier ones have committed.
 #[test]
-fn many_messages_at_once_keep_to_the_bounds_too() {
-    const BOUND: usize = 100;
-    let broker = keeping(BOUND as u32, 1_000_000);
+fn retained_quota_holds_for_pipelined_publishes() {
+    const MAX_RETAINED: usize = 100;
+    let broker = broker_with_retained_quota(MAX_RETAINED as u32, 1_000_000);
     let mut client = broker.client(Version::V5, "client");
     let topics: Vec<String> = (1..=300).map(|number| format!("t/{number}")).collect();
     for (topic, number) in topics.iter().zip(1..) {
-        let mut publish = kept(topic, QoS::AtLeastOnce, b"x");
-        publish.packet_id = Some(support::id(number));
+        let mut publish = retained_message(topic, QoS::AtLeastOnce, b"x");
+        publish.packet_id = Some(support::to_packet_id(number));
         client.send(&Packet::Publish(publish));
     }
-    let mut taken = 0;
+    let mut accepted = 0;
     for _ in &topics {
         match client.receive().packet() {
             Packet::PubAck(ack) if ack.reason == ReasonCode::QuotaExceeded => {}
             Packet::PubAck(ack) => {
                 assert!(!ack.reason.is_error(), "{ack:?}");
-                taken += 1;
+                accepted += 1;
             }
-            other => panic!("{other:?} instead of a PUBACK"),
+            other => panic!("expected a PUBACK, got {other:?}"),
         }
     }
-    assert_eq!((taken, retained(&broker)), (BOUND, BOUND));
+    assert_eq!(
+        (accepted, retained_count(&broker)),
+        (MAX_RETAINED, MAX_RETAINED)
+    );
 }
 
 #[test]
-fn clients_are_told_of_other_servers_when_this_one_stops() {
+fn shutdown_disconnect_carries_server_reference() {
     let mut broker =
-        TestBroker::configured(|config| config.server_reference = Some("other.example".into()));
+        TestBroker::with_config(|config| config.server_reference = Some("other.example".into()));
     let mut client = broker.client(Version::V5, "client");
-    let mut old = broker.client(Version::V3_1_1, "old");
+    let mut v3_client = broker.client(Version::V3_1_1, "old");
     broker.drain();
     match client.receive().packet() {
         Packet::Disconnect(disconnect) => {
             assert_eq!(disconnect.reason, ReasonCode::ServerShuttingDown);
             assert_eq!(disconnect.server_reference, Some("other.example"));
         }
-        other => panic!("{other:?} instead of a DISCONNECT"),
+        other => panic!("expected a DISCONNECT, got {other:?}"),
     }
     client.expect_closed();
-    old.expect_closed();
+    v3_client.expect_closed();
 }
 
 fn ban(broker: &TestBroker, subject: &BanSubject, until: Option<u64>) {
@@ -135,22 +155,23 @@ fn ban(broker: &TestBroker, subject: &BanSubject, until: Option<u64>) {
         until: until.map(Timestamp::new),
     };
     let subject = subject.clone();
-    let done = Box::new(|decided: Result<_, _>| assert!(decided.is_ok()));
+    let done = Box::new(|result: Result<_, _>| assert!(result.is_ok()));
     broker
-        .plane
+        .control_plane
         .propose(vec![Command::Ban { subject, ban }], done);
 }
 
-fn is_let_in(broker: &TestBroker, connect: &Connect<'_>) -> bool {
-    let mut client = broker.socket(connect.version);
+/// Tries to connect. Panics if the client is refused for any reason other than a ban.
+fn is_accepted(broker: &TestBroker, connect: &Connect<'_>) -> bool {
+    let mut client = broker.open_socket(connect.version);
     client.send(&Packet::Connect(connect.clone()));
     let received = client.receive();
-    assert_eq!(received.first, 0x20);
-    let expected = if connect.version.is_5() { 0x8a } else { 5 };
+    assert_eq!(received.first_byte, 0x20);
+    let banned_code = if connect.version.is_v5() { 0x8a } else { 5 };
     match received.body[1] {
         0 => true,
         code => {
-            assert_eq!(code, expected);
+            assert_eq!(code, banned_code);
             client.expect_closed();
             false
         }
@@ -158,7 +179,7 @@ fn is_let_in(broker: &TestBroker, connect: &Connect<'_>) -> bool {
 }
 
 #[test]
-fn who_is_banned_is_not_let_in() {
+fn banned_client_id_user_or_address_is_refused() {
     let users = UserFile::new("banned", &[("alice", "pencil"), ("bob", "pen")]);
     let past = 1_000;
     let far_future = u64::MAX / 2;
@@ -183,13 +204,13 @@ fn who_is_banned_is_not_let_in() {
                 BanSubject::User(_) => [false, true, true],
                 BanSubject::Address(_) => [false, false, false],
             };
-            let broker = TestBroker::guarded(users.config(true));
-            let let_in = || [&alice, &bob, &mallory].map(|connect| is_let_in(&broker, connect));
+            let broker = TestBroker::with_authentication(users.auth_config(true));
+            let try_all = || [&alice, &bob, &mallory].map(|connect| is_accepted(&broker, connect));
             ban(&broker, subject, Some(past));
-            assert_eq!(let_in(), [true; 3]);
+            assert_eq!(try_all(), [true; 3]);
             for until in [None, Some(far_future)] {
                 ban(&broker, subject, until);
-                assert_eq!(let_in(), expected, "{subject:?}");
+                assert_eq!(try_all(), expected, "{subject:?}");
             }
         }
     }

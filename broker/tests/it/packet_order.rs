@@ -1,4 +1,8 @@
-//! A client's packets take effect in the order it sent them.
+//! Checks that a client's packets take effect in the order it sent them.
+//!
+//! While a packet waits for a cluster commit, later ones queue in the connection's backlog. Most
+//! tests use a requester, which subscribes to `reply` and then publishes to `request`, and a
+//! responder, which subscribes to `request`.
 
 use std::net::Shutdown;
 use std::num::NonZeroU32;
@@ -15,7 +19,9 @@ use quorate_mqtt::packet::{
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Authority, Client, QuicClient, TestBroker, Way, id, listener, message};
+use crate::support::{
+    Client, Connector, QuicClient, TestBroker, TestCa, listener, message, to_packet_id,
+};
 
 /// Distinct from the packet IDs of the publishes.
 const SUBSCRIBE_PACKET_ID: u16 = 9;
@@ -23,13 +29,14 @@ const SUBSCRIBE_PACKET_ID: u16 = 9;
 /// of any size overflow it.
 const BACKLOG_PACKETS: u16 = 1_024;
 
-/// Uses one reactor, so `expect_silence` (a ping round trip) proves that nothing is in transit.
-fn broker_on(carrier: ListenerTransport) -> TestBroker {
-    let broker = TestBroker::configured(|config| {
+/// Uses one reactor, so `expect_nothing_pending` (a ping round trip) proves that nothing is in
+/// transit.
+fn broker_on(transport: ListenerTransport) -> TestBroker {
+    let broker = TestBroker::with_config(|config| {
         config.threads = 1;
-        config.listeners.push(listener(carrier));
+        config.listeners.push(listener(transport));
     });
-    broker.plane.keep_messages();
+    broker.control_plane.enable_message_log();
     broker
 }
 
@@ -37,7 +44,7 @@ fn broker() -> TestBroker {
     broker_on(ListenerTransport::TCP)
 }
 
-fn requester(is_persistent: bool) -> Connect<'static> {
+fn requester_connect(is_persistent: bool) -> Connect<'static> {
     let mut connect = Connect::new(Version::V5, "requester");
     connect.clean_start = !is_persistent;
     connect.session_expiry_s = is_persistent.then_some(60);
@@ -52,16 +59,16 @@ fn requester(is_persistent: bool) -> Connect<'static> {
     connect
 }
 
-fn responder(broker: &TestBroker) -> Client {
+fn connect_responder(broker: &TestBroker) -> Client {
     let mut client = broker.client(Version::V5, "responder");
     client.subscribe_to("request", QoS::AtMostOnce);
     client
 }
 
 fn send_subscribe(client: &mut Client, filter: &str) {
-    client.ask_for(
+    client.send_subscribe(
         SUBSCRIBE_PACKET_ID,
-        &[(filter, SubscriptionOptions::of_qos(QoS::AtLeastOnce))],
+        &[(filter, SubscriptionOptions::from_qos(QoS::AtLeastOnce))],
     );
 }
 
@@ -80,19 +87,19 @@ fn expect_suback(client: &mut Client) {
 
 fn expect_puback(client: &mut Client, number: u16) {
     match client.receive().packet() {
-        Packet::PubAck(ack) => assert_eq!(ack.packet_id, id(number)),
-        other => panic!("{other:?} instead of a PUBACK"),
+        Packet::PubAck(ack) => assert_eq!(ack.packet_id, to_packet_id(number)),
+        other => panic!("expected a PUBACK, got {other:?}"),
     }
 }
 
 /// Sends a request while commits are paused and checks that it waits, but PINGREQ does not.
 /// Returns the responder.
 fn block_request(broker: &TestBroker, client: &mut Client, qos: QoS) -> Client {
-    let mut responder = responder(broker);
-    broker.plane.hold_back();
+    let mut responder = connect_responder(broker);
+    broker.control_plane.pause_commits();
     send_request(client, qos);
-    client.expect_silence();
-    responder.expect_silence();
+    client.expect_nothing_pending();
+    responder.expect_nothing_pending();
     responder
 }
 
@@ -101,9 +108,9 @@ fn publish_waits_for_earlier_subscribe() {
     for is_persistent in [false, true] {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let broker = broker();
-            let mut client = broker.connect(&requester(is_persistent));
+            let mut client = broker.connect(&requester_connect(is_persistent));
             let mut responder = block_request(&broker, &mut client, qos);
-            broker.plane.decide_all();
+            broker.control_plane.resume_commits();
             expect_suback(&mut client);
             responder.expect_message("request", b"question");
         }
@@ -113,17 +120,17 @@ fn publish_waits_for_earlier_subscribe() {
 #[test]
 fn publish_waits_for_earlier_unsubscribe() {
     let broker = broker();
-    let mut client = broker.connect(&requester(true));
+    let mut client = broker.connect(&requester_connect(true));
     client.subscribe_to("t", QoS::AtLeastOnce);
-    broker.plane.hold_back();
-    client.ask_to_unsubscribe(&["t"]);
+    broker.control_plane.pause_commits();
+    client.send_unsubscribe(&["t"]);
     client.send(&Packet::Publish(message("t", QoS::AtLeastOnce, b"x")));
-    client.expect_silence();
-    broker.plane.decide_all();
-    client.take_unsuback();
+    client.expect_nothing_pending();
+    broker.control_plane.resume_commits();
+    client.expect_unsuback();
     expect_puback(&mut client, 1);
     assert_eq!(
-        broker.plane.kept().1,
+        broker.control_plane.session_and_message_counts().1,
         0,
         "a message published after UNSUBSCRIBE must not be logged"
     );
@@ -132,58 +139,58 @@ fn publish_waits_for_earlier_unsubscribe() {
 #[test]
 fn packets_pipelined_behind_connect_keep_their_order() {
     let broker = broker();
-    let mut client = broker.socket(Version::V5);
-    broker.plane.hold_back();
-    client.send(&Packet::Connect(requester(false)));
+    let mut client = broker.open_socket(Version::V5);
+    broker.control_plane.pause_commits();
+    client.send(&Packet::Connect(requester_connect(false)));
     send_subscribe(&mut client, "t");
     client.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"first")));
-    client.ask_to_unsubscribe(&["t"]);
+    client.send_unsubscribe(&["t"]);
     client.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"second")));
-    broker.plane.decide_all();
+    broker.control_plane.resume_commits();
     assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
     expect_suback(&mut client);
     client.expect_message("t", b"first");
-    client.take_unsuback();
-    client.expect_silence();
+    client.expect_unsuback();
+    client.expect_nothing_pending();
 }
 
 #[test]
 fn subscribe_sees_earlier_retained_publish_once() {
     for is_persistent in [false, true] {
         let broker = broker();
-        let mut client = broker.connect(&requester(is_persistent));
+        let mut client = broker.connect(&requester_connect(is_persistent));
         let mut other = broker.client(Version::V5, "other");
-        broker.plane.hold_back();
+        broker.control_plane.pause_commits();
         client.send(&Packet::Publish(Publish {
             retain: true,
             ..message("t", QoS::AtLeastOnce, b"state")
         }));
         send_subscribe(&mut client, "t");
-        client.expect_silence();
-        broker.plane.decide_all();
+        client.expect_nothing_pending();
+        broker.control_plane.resume_commits();
         expect_puback(&mut client, 1);
         expect_suback(&mut client);
-        assert!(client.take_message("t", b"state").publish().retain);
+        assert!(client.expect_and_ack("t", b"state").as_publish().retain);
         other.publish(&message("t", QoS::AtLeastOnce, b"next"));
-        client.take_message("t", b"next");
+        client.expect_and_ack("t", b"next");
     }
 }
 
 #[test]
 fn subscribe_burst_is_pipelined() {
     let broker = broker();
-    let mut client = broker.connect(&requester(false));
+    let mut client = broker.connect(&requester_connect(false));
     let _responder = block_request(&broker, &mut client, QoS::AtMostOnce);
     for number in 0..100 {
         send_subscribe(&mut client, &format!("t/{number}"));
     }
-    client.expect_silence();
-    let before = broker.plane.proposals();
-    broker.plane.decide_all();
+    client.expect_nothing_pending();
+    let before = broker.control_plane.proposal_count();
+    broker.control_plane.resume_commits();
     for _ in 0..=100 {
         expect_suback(&mut client);
     }
-    assert_eq!(broker.plane.proposals(), before + 1);
+    assert_eq!(broker.control_plane.proposal_count(), before + 1);
 }
 
 /// Disconnects behind a waiting request, resumes the session and expects the reply.
@@ -191,57 +198,58 @@ fn check_disconnect(broker: &TestBroker, mut client: Client) {
     let mut responder = block_request(broker, &mut client, QoS::AtMostOnce);
     send_disconnect(&mut client);
     // Waits for two proposals: the SUBSCRIBE and the removal of the will.
-    broker.plane.wait_for_undecided(2);
+    broker.control_plane.wait_for_pending_proposals(2);
     drop(client);
-    responder.expect_silence();
-    broker.plane.decide_all();
+    responder.expect_nothing_pending();
+    broker.control_plane.resume_commits();
     responder.expect_message("request", b"question");
     responder.publish(&message("reply", QoS::AtLeastOnce, b"answer"));
-    let mut client = broker.connect(&requester(true));
-    client.take_message("reply", b"answer");
-    responder.expect_silence();
+    let mut client = broker.connect(&requester_connect(true));
+    client.expect_and_ack("reply", b"answer");
+    responder.expect_nothing_pending();
 }
 
 #[test]
 fn disconnect_keeps_waiting_publish_and_discards_will() {
-    let authority = Authority::make();
-    for (carrier, way) in Way::all(&authority) {
-        let broker = broker_on(carrier);
-        let mut client = Client::over(way.open(broker.broker().addresses()[1]), Version::V5);
-        client.connect(&requester(true));
+    let ca = TestCa::generate();
+    for (transport, connector) in Connector::all(&ca) {
+        let broker = broker_on(transport);
+        let mut client =
+            Client::from_stream(connector.open(broker.broker().addresses()[1]), Version::V5);
+        client.connect(&requester_connect(true));
         check_disconnect(&broker, client);
     }
 }
 
 #[test]
 fn disconnect_keeps_waiting_publish_over_quic() {
-    let authority = Authority::make();
-    let mut tls = authority.server();
+    let ca = TestCa::generate();
+    let mut tls = ca.server_config();
     tls.min_version = TlsVersion::V1_3;
     let broker = broker_on(ListenerTransport::Quic { tls });
-    let tls = authority.client_with(&[&rustls::version::TLS13], None, &["mqtt"]);
+    let tls = ca.client_config_with(&[&rustls::version::TLS13], None, &["mqtt"]);
     let address = broker.broker().addresses()[1];
     let quic = QuicClient::open(address, &tls, TransportConfig::default()).unwrap();
-    check_disconnect(&broker, quic.connect(&requester(true)));
+    check_disconnect(&broker, quic.connect(&requester_connect(true)));
 }
 
 #[test]
 fn clean_session_disconnects_without_waiting_for_quorum() {
     let broker = broker();
-    let mut client = broker.connect(&requester(false));
+    let mut client = broker.connect(&requester_connect(false));
     let mut responder = block_request(&broker, &mut client, QoS::AtMostOnce);
-    client.leave();
+    client.disconnect();
     responder.expect_message("request", b"question");
-    broker.plane.decide_all();
-    let _client = broker.connect(&requester(false));
-    responder.expect_silence();
+    broker.control_plane.resume_commits();
+    let _client = broker.connect(&requester_connect(false));
+    responder.expect_nothing_pending();
 }
 
 #[test]
 fn eof_delivers_waiting_publish_before_will() {
     for is_persistent in [false, true] {
         let broker = broker();
-        let mut client = broker.connect(&requester(is_persistent));
+        let mut client = broker.connect(&requester_connect(is_persistent));
         let mut other = broker.client(Version::V5, "other");
         let mut responder = block_request(&broker, &mut client, QoS::AtMostOnce);
         client
@@ -250,8 +258,8 @@ fn eof_delivers_waiting_publish_before_will() {
             .unwrap()
             .shutdown(Shutdown::Both)
             .unwrap();
-        other.expect_silence();
-        broker.plane.decide_all();
+        other.expect_nothing_pending();
+        broker.control_plane.resume_commits();
         responder.expect_message("request", b"question");
         responder.expect_message("request", b"will");
     }
@@ -260,28 +268,31 @@ fn eof_delivers_waiting_publish_before_will() {
 #[test]
 fn reconnect_flushes_packets_of_the_closed_connection() {
     let broker = broker();
-    let mut client = broker.connect(&requester(true));
+    let mut client = broker.connect(&requester_connect(true));
     let mut responder = block_request(&broker, &mut client, QoS::AtMostOnce);
     send_disconnect(&mut client);
-    broker.plane.wait_for_undecided(2);
-    let mut again = broker.socket(Version::V5);
-    again.send(&Packet::Connect(requester(true)));
+    broker.control_plane.wait_for_pending_proposals(2);
+    let mut reconnecting = broker.open_socket(Version::V5);
+    reconnecting.send(&Packet::Connect(requester_connect(true)));
     responder.expect_message("request", b"question");
-    broker.plane.decide_all();
-    assert!(matches!(again.receive().packet(), Packet::ConnAck(_)));
-    responder.expect_silence();
+    broker.control_plane.resume_commits();
+    assert!(matches!(
+        reconnecting.receive().packet(),
+        Packet::ConnAck(_)
+    ));
+    responder.expect_nothing_pending();
 }
 
 #[test]
 fn full_backlog_loses_nothing_and_suspends_keep_alive() {
     const MESSAGES: u16 = BACKLOG_PACKETS + 500;
     let broker = broker();
-    let mut responder = responder(&broker);
+    let mut responder = connect_responder(&broker);
     let mut client = broker.connect(&Connect {
         keep_alive_s: 1,
-        ..requester(false)
+        ..requester_connect(false)
     });
-    broker.plane.hold_back();
+    broker.control_plane.pause_commits();
     send_subscribe(&mut client, "reply");
     for number in 0..MESSAGES {
         let payload = number.to_be_bytes();
@@ -293,8 +304,8 @@ fn full_backlog_loses_nothing_and_suspends_keep_alive() {
     }
     // Longer than the keep-alive timeout.
     thread::sleep(Duration::from_secs(2));
-    responder.expect_silence();
-    broker.plane.decide_all();
+    responder.expect_nothing_pending();
+    broker.control_plane.resume_commits();
     expect_suback(&mut client);
     for number in 0..MESSAGES {
         responder.expect_message("request", &number.to_be_bytes());
@@ -304,17 +315,17 @@ fn full_backlog_loses_nothing_and_suspends_keep_alive() {
 #[test]
 fn puback_waits_for_earlier_puback() {
     let broker = broker();
-    let mut client = broker.connect(&requester(false));
-    broker.plane.hold_back();
+    let mut client = broker.connect(&requester_connect(false));
+    broker.control_plane.pause_commits();
     for number in [1, 2] {
         client.send(&Packet::Publish(Publish {
             retain: number == 1,
-            packet_id: Some(id(number)),
+            packet_id: Some(to_packet_id(number)),
             ..message("t", QoS::AtLeastOnce, b"x")
         }));
     }
-    client.expect_silence();
-    broker.plane.decide_all();
+    client.expect_nothing_pending();
+    broker.control_plane.resume_commits();
     expect_puback(&mut client, 1);
     expect_puback(&mut client, 2);
 }
@@ -323,9 +334,9 @@ fn puback_waits_for_earlier_puback() {
 fn connection_reset_with_a_full_backlog_loses_nothing() {
     const MESSAGES: u16 = BACKLOG_PACKETS + 100;
     let broker = broker();
-    let mut responder = responder(&broker);
-    let mut client = broker.connect(&requester(false));
-    broker.plane.hold_back();
+    let mut responder = connect_responder(&broker);
+    let mut client = broker.connect(&requester_connect(false));
+    broker.control_plane.pause_commits();
     send_subscribe(&mut client, "reply");
     // A reset discards what the client's kernel has not sent yet, and many small writes can
     // exhaust the congestion window. This single write fits into one loopback segment.
@@ -345,34 +356,35 @@ fn connection_reset_with_a_full_backlog_loses_nothing() {
     for _ in 0..MESSAGES {
         responder.expect_message("request", b"x");
     }
-    broker.plane.decide_all();
-    let _client = broker.connect(&requester(false));
-    responder.expect_silence();
+    broker.control_plane.resume_commits();
+    let _client = broker.connect(&requester_connect(false));
+    responder.expect_nothing_pending();
 }
 
 #[test]
 fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
-    let authority = Authority::make();
+    let ca = TestCa::generate();
     let payload = vec![0; 64 * 1024];
-    for (carrier, way) in Way::all(&authority) {
-        let broker = broker_on(carrier);
-        let mut responder = responder(&broker);
-        let mut client = Client::over(way.open(broker.broker().addresses()[1]), Version::V5);
-        client.connect(&requester(false));
+    for (transport, connector) in Connector::all(&ca) {
+        let broker = broker_on(transport);
+        let mut responder = connect_responder(&broker);
+        let mut client =
+            Client::from_stream(connector.open(broker.broker().addresses()[1]), Version::V5);
+        client.connect(&requester_connect(false));
         client.subscribe_to("flood", QoS::AtMostOnce);
         // More than the socket buffers hold, so the broker stops reading from the client.
         for _ in 0..128 {
             responder.publish(&message("flood", QoS::AtMostOnce, &payload));
         }
-        responder.expect_silence();
+        responder.expect_nothing_pending();
         client.publish(&message("request", QoS::AtMostOnce, b"last"));
         send_disconnect(&mut client);
         // Closing with unread messages resets the connection, and the broker's next write fails.
         drop(client);
         responder.expect_message("request", b"last");
         // A takeover would publish a will that is still pending.
-        let _client = broker.connect(&requester(false));
-        responder.expect_silence();
+        let _client = broker.connect(&requester_connect(false));
+        responder.expect_nothing_pending();
     }
 }
 
@@ -380,10 +392,10 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
 fn reset_connection_does_not_outlive_its_client_on_a_rate_limited_listener() {
     let mut limited = listener(ListenerTransport::TCP);
     limited.max_messages_rate = NonZeroU32::new(10);
-    let broker = TestBroker::on(vec![listener(ListenerTransport::TCP), limited]);
-    let mut responder = responder(&broker);
+    let broker = TestBroker::with_listeners(vec![listener(ListenerTransport::TCP), limited]);
+    let mut responder = connect_responder(&broker);
     let mut client = Client::open(broker.broker().addresses()[1], Version::V5);
-    client.connect(&requester(false));
+    client.connect(&requester_connect(false));
     // At this rate, reading them takes at least 100 s, far longer than the test waits.
     let mut bytes = Vec::new();
     for _ in 0..1_000 {

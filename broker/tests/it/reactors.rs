@@ -1,4 +1,5 @@
-//! Clients of several reactors, as if there were one.
+//! Checks that a broker with several reactors (event-loop threads, each with its own clients)
+//! behaves like a single one, including when cluster commits are delayed or fail.
 
 use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -13,25 +14,27 @@ use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, SubscriptionOp
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, Received, SHORT_TIMEOUT, TestBroker, id, message, wait_until};
+use crate::support::{
+    Client, ReceivedPacket, SHORT_TIMEOUT, TestBroker, message, to_packet_id, wait_until,
+};
 
-/// Enough clients that each reactor has some.
+/// Enough clients for every reactor to own some.
 const CLIENTS: usize = 24;
 
 fn broker() -> TestBroker {
-    TestBroker::configured(|config| config.threads = 4)
+    TestBroker::with_config(|config| config.threads = 4)
 }
 
-fn persistent(name: &str) -> Connect<'_> {
+fn persistent_connect(client_id: &str) -> Connect<'_> {
     Connect {
         clean_start: false,
         session_expiry_s: Some(600),
-        ..Connect::new(Version::V5, name)
+        ..Connect::new(Version::V5, client_id)
     }
 }
 
-/// The messages that a client has been sent by now.
-fn all_that_came(client: &mut Client) -> Vec<Received> {
+/// Returns all packets that arrive before the response to a new PINGREQ.
+fn receive_pending(client: &mut Client) -> Vec<ReceivedPacket> {
     client.send(&Packet::PingReq);
     let received = std::iter::from_fn(|| {
         let received = client.receive();
@@ -41,13 +44,13 @@ fn all_that_came(client: &mut Client) -> Vec<Received> {
 }
 
 #[test]
-fn messages_of_each_publisher_come_to_all_in_their_order() {
+fn all_subscribers_receive_each_publishers_messages_in_order() {
     const MESSAGES: usize = 300;
     let broker = broker();
     let mut subscribers: Vec<_> = (0..CLIENTS)
         .map(|number| {
             let mut subscriber = broker.client(Version::V5, &format!("subscriber {number}"));
-            // Several that match, and one message each.
+            // Overlapping filters must still yield one copy of each message.
             subscriber.subscribe_to("all/#", QoS::AtLeastOnce);
             subscriber.subscribe_to("all/+", QoS::AtMostOnce);
             subscriber
@@ -66,79 +69,79 @@ fn messages_of_each_publisher_come_to_all_in_their_order() {
         }
         for subscriber in &mut subscribers {
             scope.spawn(|| {
-                let mut next = [0; 4];
+                let mut next_expected = [0; 4];
                 for _ in 0..4 * MESSAGES {
                     let received = subscriber.receive();
-                    let publish = received.publish();
-                    let text = str::from_utf8(publish.payload).unwrap();
-                    let (publisher, number) = text.split_once(' ').unwrap();
+                    let publish = received.as_publish();
+                    let payload = str::from_utf8(publish.payload).unwrap();
+                    let (publisher, number) = payload.split_once(' ').unwrap();
                     let publisher: usize = publisher.parse().unwrap();
-                    assert_eq!(number.parse(), Ok(next[publisher]));
-                    next[publisher] += 1;
+                    assert_eq!(number.parse(), Ok(next_expected[publisher]));
+                    next_expected[publisher] += 1;
                     subscriber.acknowledge(&publish);
                 }
             });
         }
     });
     for subscriber in &mut subscribers {
-        subscriber.expect_silence();
+        subscriber.expect_nothing_pending();
     }
 }
 
 #[test]
-fn a_client_finds_its_session_again() {
+fn reconnecting_client_resumes_its_session() {
     let broker = broker();
-    let names: Vec<String> = (0..CLIENTS).map(|number| format!("c{number}")).collect();
-    for name in &names {
-        let mut client = broker.connect(&persistent(name));
-        client.subscribe_to(&format!("to/{name}"), QoS::ExactlyOnce);
+    let client_ids: Vec<String> = (0..CLIENTS).map(|number| format!("c{number}")).collect();
+    for client_id in &client_ids {
+        let mut client = broker.connect(&persistent_connect(client_id));
+        client.subscribe_to(&format!("to/{client_id}"), QoS::ExactlyOnce);
     }
     let mut publisher = broker.client(Version::V5, "publisher");
-    for name in &names {
-        let topic = format!("to/{name}");
-        publisher.publish(&message(&topic, QoS::ExactlyOnce, name.as_bytes()));
+    for client_id in &client_ids {
+        let topic = format!("to/{client_id}");
+        publisher.publish(&message(&topic, QoS::ExactlyOnce, client_id.as_bytes()));
     }
-    for name in &names {
-        let mut client = broker.socket(Version::V5);
-        let connack = client.connect(&persistent(name));
+    for client_id in &client_ids {
+        let mut client = broker.open_socket(Version::V5);
+        let connack = client.connect(&persistent_connect(client_id));
         assert!(matches!(connack.packet(), Packet::ConnAck(connack) if connack.session_present));
         let received = client.receive();
-        assert_eq!(received.publish().payload, name.as_bytes());
-        client.acknowledge(&received.publish());
+        assert_eq!(received.as_publish().payload, client_id.as_bytes());
+        client.acknowledge(&received.as_publish());
     }
 }
 
 #[test]
-fn a_client_that_was_given_its_id_finds_its_session_again() {
+fn client_with_assigned_id_resumes_its_session() {
     let broker = broker();
     for _ in 0..CLIENTS {
-        let mut client = broker.socket(Version::V5);
-        let connack = client.connect(&persistent(""));
+        let mut client = broker.open_socket(Version::V5);
+        let connack = client.connect(&persistent_connect(""));
         let Packet::ConnAck(connack) = connack.packet() else {
             panic!("{connack:?}");
         };
-        let given = connack.offer.assigned_client_id.unwrap().to_owned();
+        let assigned_id = connack.capabilities.assigned_client_id.unwrap().to_owned();
         drop(client);
-        let mut client = broker.socket(Version::V5);
-        let connack = client.connect(&persistent(&given));
+        let mut client = broker.open_socket(Version::V5);
+        let connack = client.connect(&persistent_connect(&assigned_id));
         assert!(matches!(connack.packet(), Packet::ConnAck(ack) if ack.session_present));
     }
 }
 
 #[test]
-fn a_second_connection_takes_over_from_the_first() {
+fn second_connection_takes_over_the_first() {
     let broker = broker();
     for number in 0..CLIENTS {
-        let name = format!("c{number}");
-        let mut first = broker.client(Version::V5, &name);
-        let _second = broker.client(Version::V5, &name);
+        let client_id = format!("c{number}");
+        let mut first = broker.client(Version::V5, &client_id);
+        let _second = broker.client(Version::V5, &client_id);
         assert!(matches!(first.receive().packet(), Packet::Disconnect(_)));
         assert!(first.try_receive().is_none());
     }
 }
 
 #[test]
-fn a_group_over_all_reactors_gets_each_message_once() {
+fn shared_group_across_reactors_gets_each_message_once() {
     let broker = broker();
     let mut members: Vec<_> = (0..CLIENTS)
         .map(|number| {
@@ -148,7 +151,7 @@ fn a_group_over_all_reactors_gets_each_message_once() {
         })
         .collect();
     let mut publisher = broker.client(Version::V5, "publisher");
-    // Half of them go, in the midst of it; what they have not acknowledged is handed on.
+    // Half of the members disconnect midway. Their unacknowledged messages go to the others.
     let publish = |publisher: &mut Client, numbers: std::ops::Range<u32>| {
         for number in numbers {
             let payload = number.to_string();
@@ -158,25 +161,28 @@ fn a_group_over_all_reactors_gets_each_message_once() {
     publish(&mut publisher, 0..240);
     members.truncate(CLIENTS / 2);
     publish(&mut publisher, 240..480);
-    let mut found = BTreeSet::new();
-    while found.len() < 480 {
+    let mut delivered = BTreeSet::new();
+    while delivered.len() < 480 {
         for member in &mut members {
-            for received in all_that_came(member) {
-                let text = str::from_utf8(received.publish().payload).unwrap();
-                assert!(found.insert(text.parse::<u32>().unwrap()), "{text} twice");
-                member.acknowledge(&received.publish());
+            for received in receive_pending(member) {
+                let payload = str::from_utf8(received.as_publish().payload).unwrap();
+                assert!(
+                    delivered.insert(payload.parse::<u32>().unwrap()),
+                    "message {payload} was delivered twice"
+                );
+                member.acknowledge(&received.as_publish());
             }
         }
     }
     for member in &mut members {
-        member.expect_silence();
+        member.expect_nothing_pending();
     }
 }
 
-/// A filter that is wanted and not wanted by turns on all reactors is known to the cluster
-/// in the end exactly if somebody wants it.
+/// After clients on all reactors subscribe and unsubscribe concurrently, the cluster has a route
+/// for the filter exactly if a subscriber remains.
 #[test]
-fn the_cluster_knows_what_is_wanted() {
+fn route_exists_exactly_while_it_has_subscribers() {
     let broker = broker();
     let mut clients: Vec<_> = (0..CLIENTS)
         .map(|number| broker.client(Version::V5, &format!("c{number}")))
@@ -193,148 +199,156 @@ fn the_cluster_knows_what_is_wanted() {
             });
         }
     });
-    assert_eq!(broker.plane.route_count(), 1);
+    assert_eq!(broker.control_plane.route_count(), 1);
     clients[0].unsubscribe(&["wanted"]);
     clients[0].subscribe_to("other", QoS::AtMostOnce);
-    assert_eq!(broker.plane.route_count(), 1);
+    assert_eq!(broker.control_plane.route_count(), 1);
     clients[0].unsubscribe(&["other"]);
-    wait_until(|| broker.plane.route_count() == 0);
+    wait_until(|| broker.control_plane.route_count() == 0);
 }
 
-/// Whoever asks for a route that another client was refused, and has not been told of yet,
-/// gets one of its own.
+/// A client that subscribes after another client's route proposal has failed, but before that
+/// client's reactor has handled the failure, must get a route from a new proposal.
 #[test]
-fn a_route_that_was_refused_is_granted_to_nobody() {
+fn failed_route_proposal_is_not_shared_with_later_subscribers() {
     let broker = broker();
-    let plane = &broker.plane;
+    let control_plane = &broker.control_plane;
     let mut refused = broker.client(Version::V5, "refused");
     let mut others: Vec<_> = (0..CLIENTS)
         .map(|number| broker.client(Version::V5, &format!("c{number}")))
         .collect();
-    let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
-    plane.hold_back();
-    // Two proposals; the reactor looks at the cluster after the first of them, and cannot
-    // go on to the second.
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    control_plane.pause_commits();
+    // Queue two proposals. The reactor reads the cluster view after the first result and blocks on
+    // the state lock, so it cannot yet handle the second.
     for (id, filter) in [(1, "granted"), (2, "t")] {
-        refused.ask_for(id, &[(filter, options)]);
-        plane.wait_for_undecided(id.into());
+        refused.send_subscribe(id, &[(filter, options)]);
+        control_plane.wait_for_pending_proposals(id.into());
     }
-    let unseen = plane.decide_one_unseen();
-    plane.lose_one();
+    let state_guard = control_plane.commit_next_and_lock();
+    control_plane.fail_next();
     for other in &mut others {
-        other.ask_for(1, &[("t", options)]);
+        other.send_subscribe(1, &[("t", options)]);
     }
-    plane.wait_for_undecided(1);
-    drop(unseen);
-    for granted in [0, 0x80] {
-        assert_eq!(refused.receive().body.last(), Some(&granted));
+    control_plane.wait_for_pending_proposals(1);
+    drop(state_guard);
+    for reason_code in [0, 0x80] {
+        assert_eq!(refused.receive().body.last(), Some(&reason_code));
     }
     thread::scope(|scope| {
-        let deciding = scope.spawn(|| {
+        let suback_reader = scope.spawn(|| {
             for other in &mut others {
                 assert_eq!(other.receive().body.last(), Some(&0));
             }
         });
-        while !deciding.is_finished() {
-            match plane.undecided() {
+        while !suback_reader.is_finished() {
+            match control_plane.pending_proposals() {
                 0 => thread::sleep(Duration::from_millis(1)),
-                _ => plane.decide_one(),
+                _ => control_plane.commit_next(),
             }
         }
     });
-    assert_eq!(plane.route_count(), 2);
+    assert_eq!(control_plane.route_count(), 2);
 }
 
 #[test]
-fn nobody_waits_for_ever_to_be_let_in() {
-    let broker = TestBroker::configured(|config| {
+fn connect_times_out_while_commits_are_paused() {
+    let broker = TestBroker::with_config(|config| {
         config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
     });
-    broker.plane.hold_back();
-    let mut client = broker.socket(Version::V5);
+    broker.control_plane.pause_commits();
+    let mut client = broker.open_socket(Version::V5);
     client.send(&Packet::Connect(Connect::new(Version::V5, "early")));
     client.expect_refusal(ReasonCode::ServerUnavailable);
-    broker.plane.decide_all();
-    broker.client(Version::V5, "early").expect_silence();
+    broker.control_plane.resume_commits();
+    broker.client(Version::V5, "early").expect_nothing_pending();
 }
 
-/// It has gone to another node, which has its session by now.
+/// The client may have moved to another node, which owns its session by now. A lost claim is
+/// retried only if the client is still connected or has left packets to process.
 #[test]
-fn who_hung_up_before_the_cluster_decided_is_not_claimed_again() {
-    enum End {
+fn lost_claim_is_not_retried_for_a_closed_connection() {
+    enum AfterConnect {
         Close,
-        Goodbye,
-        Publish,
-        Stay,
+        DisconnectAndClose,
+        PublishAndClose,
+        StayConnected,
     }
-    for (end, expected) in [
-        (End::Close, 0),
-        (End::Goodbye, 0),
-        (End::Publish, 1),
-        (End::Stay, 1),
+    for (action, expected_retries) in [
+        (AfterConnect::Close, 0),
+        (AfterConnect::DisconnectAndClose, 0),
+        (AfterConnect::PublishAndClose, 1),
+        (AfterConnect::StayConnected, 1),
     ] {
-        // A single one, so that it knows of the end before it is told of the decision.
-        let broker = TestBroker::configured(|config| config.threads = 1);
-        let plane = &broker.plane;
-        plane.hold_back();
-        let mut hasty = broker.socket(Version::V5);
-        hasty.send(&Packet::Connect(persistent("hasty")));
-        plane.wait_for_undecided(1);
-        match end {
-            End::Close | End::Stay => {}
-            End::Goodbye => hasty.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success))),
-            End::Publish => hasty.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"quick"))),
+        // With one reactor, the close is seen before the result of the claim.
+        let broker = TestBroker::with_config(|config| config.threads = 1);
+        let control_plane = &broker.control_plane;
+        control_plane.pause_commits();
+        let mut client = broker.open_socket(Version::V5);
+        client.send(&Packet::Connect(persistent_connect("client")));
+        control_plane.wait_for_pending_proposals(1);
+        match action {
+            AfterConnect::Close | AfterConnect::StayConnected => {}
+            AfterConnect::DisconnectAndClose => {
+                client.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+            }
+            AfterConnect::PublishAndClose => {
+                client.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"quick")));
+            }
         }
-        let _waits = matches!(end, End::Stay).then_some(hasty);
-        let mut other = broker.socket(Version::V5);
-        other.send(&Packet::Connect(persistent("other")));
-        plane.wait_for_undecided(2);
-        plane.refuse_claim();
-        plane.decide_one();
+        let _open_connection = matches!(action, AfterConnect::StayConnected).then_some(client);
+        let mut other = broker.open_socket(Version::V5);
+        other.send(&Packet::Connect(persistent_connect("other")));
+        control_plane.wait_for_pending_proposals(2);
+        control_plane.reject_next_claim();
+        control_plane.commit_next();
         assert!(matches!(other.receive().packet(), Packet::ConnAck(_)));
-        assert_eq!(plane.undecided(), expected);
+        assert_eq!(control_plane.pending_proposals(), expected_retries);
     }
 }
 
-/// While the cluster cannot decide, what clients ask for is bounded, and they stay.
+/// While commits are paused, backpressure stops reads from a client with too many pending
+/// subscriptions. Its keep-alive must not expire meanwhile.
 #[test]
-fn who_is_held_up_is_not_taken_for_silent() {
+fn backpressure_suspends_keep_alive() {
     const PACKETS: u16 = 60;
-    let broker = TestBroker::configured(|config| {
+    let broker = TestBroker::with_config(|config| {
         config.limits.max_subscriptions = usize::MAX;
         config.limits.max_subscription_bytes = usize::MAX;
     });
     let mut others = [(); 2].map(|()| broker.client(Version::V5, ""));
-    let mut greedy = broker.socket(Version::V5);
-    greedy.connect(&Connect {
+    let mut subscriber = broker.open_socket(Version::V5);
+    subscriber.connect(&Connect {
         keep_alive_s: 2,
-        ..Connect::new(Version::V5, "greedy")
+        ..Connect::new(Version::V5, "subscriber")
     });
-    broker.plane.hold_back();
-    for packet in 1..=PACKETS {
-        let filters: Vec<String> = (0..1_000).map(|it| format!("{packet}/{it}")).collect();
+    broker.control_plane.pause_commits();
+    for packet_id in 1..=PACKETS {
+        let filters: Vec<String> = (0..1_000)
+            .map(|index| format!("{packet_id}/{index}"))
+            .collect();
         let filters = filters.iter().map(|filter| filter.as_str());
-        let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
+        let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
         let filters: Vec<_> = filters.map(|filter| (filter, options)).collect();
-        greedy.ask_for(packet, &filters);
+        subscriber.send_subscribe(packet_id, &filters);
     }
     thread::sleep(Duration::from_millis(6_500));
     for other in &mut others {
-        other.expect_silence();
+        other.expect_nothing_pending();
     }
-    broker.plane.decide_all();
+    broker.control_plane.resume_commits();
     for _ in 0..PACKETS {
-        assert!(matches!(greedy.receive().packet(), Packet::SubAck(_)));
+        assert!(matches!(subscriber.receive().packet(), Packet::SubAck(_)));
     }
 }
 
-/// One reactor has much more to do than the others, which have to wait for it.
+/// The subscriber's reactor has far more work than the others, which must wait for it.
 #[test]
-fn many_messages_for_one_client_are_all_delivered() {
+fn fan_in_to_one_subscriber_delivers_every_message() {
     const MESSAGES: u16 = 400;
-    let broker = TestBroker::configured(|config| {
+    let broker = TestBroker::with_config(|config| {
         config.threads = 4;
-        // Nobody is sent away for being slow.
+        // Unlimited queues, so the subscriber is not disconnected for being slow.
         config.limits.max_queue_bytes = usize::MAX;
         config.limits.max_queue_messages = usize::MAX;
     });
@@ -350,7 +364,7 @@ fn many_messages_for_one_client_are_all_delivered() {
                 for batch in 0..MESSAGES / 20 {
                     for number in 0..20 {
                         let mut publish = message("flood/x", QoS::AtLeastOnce, &payload);
-                        publish.packet_id = Some(id(1 + batch * 20 + number));
+                        publish.packet_id = Some(to_packet_id(1 + batch * 20 + number));
                         publisher.send(&Packet::Publish(publish));
                     }
                     for _ in 0..20 {
@@ -361,23 +375,23 @@ fn many_messages_for_one_client_are_all_delivered() {
         }
         for _ in 0..8 * MESSAGES {
             let received = subscriber.receive();
-            assert_eq!(received.publish().payload.len(), payload.len());
-            subscriber.acknowledge(&received.publish());
+            assert_eq!(received.as_publish().payload.len(), payload.len());
+            subscriber.acknowledge(&received.as_publish());
         }
     });
 }
 
-/// What does not fit into the queue of the member that is chosen goes to another one.
+/// A message that does not fit into the chosen member's queue goes to another member.
 #[test]
-fn who_shares_takes_what_another_has_no_room_for() {
+fn shared_message_skips_member_with_full_queue() {
     const MESSAGES: usize = 40;
-    let broker = TestBroker::configured(|config| {
+    let broker = TestBroker::with_config(|config| {
         config.threads = 4;
         config.shared_strategy = SharedStrategy::Sticky;
         config.limits.max_inflight = NonZeroU16::MIN;
         config.limits.max_queue_messages = 2;
     });
-    // None of them acknowledges anything.
+    // No member acknowledges anything.
     let mut members: Vec<_> = (0..CLIENTS)
         .map(|number| {
             let mut member = broker.client(Version::V5, &format!("member {number}"));
@@ -389,25 +403,31 @@ fn who_shares_takes_what_another_has_no_room_for() {
     for _ in 0..MESSAGES {
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
     }
-    let came = members.iter_mut().map(|member| all_that_came(member).len());
-    let receivers = came.filter(|came| *came > 0).count();
-    // One in flight and two in the queue of each.
-    assert!(receivers >= MESSAGES / 3, "{receivers} have got something");
+    let counts = members
+        .iter_mut()
+        .map(|member| receive_pending(member).len());
+    let receivers = counts.filter(|count| *count > 0).count();
+    // Each member holds one message in flight and two in its queue.
+    assert!(
+        receivers >= MESSAGES / 3,
+        "only {receivers} members received messages"
+    );
 }
 
-/// What it sent with its CONNECT has used up what it may send for now.
+/// Packets pipelined behind CONNECT exhaust the rate limit. Reading must resume after the
+/// connection has migrated to the reactor that owns its client ID.
 #[test]
-fn a_client_that_is_too_fast_goes_on_at_home() {
-    let broker = TestBroker::configured(|config| {
+fn rate_limited_client_resumes_after_migration() {
+    let broker = TestBroker::with_config(|config| {
         config.threads = 4;
         config.listeners[0].max_messages_rate = NonZeroU32::new(2);
     });
-    // Wherever their connections begin, most of them are at home elsewhere.
+    // Most of these connections are accepted by a reactor other than their owner.
     let clients = (0..CLIENTS).map(|number| {
-        let name = format!("client {number}");
-        let mut client = broker.socket(Version::V3_1_1);
+        let client_id = format!("client {number}");
+        let mut client = broker.open_socket(Version::V3_1_1);
         let mut bytes = Vec::new();
-        let connect = Packet::Connect(Connect::new(Version::V3_1_1, &name));
+        let connect = Packet::Connect(Connect::new(Version::V3_1_1, &client_id));
         encode(Version::V3_1_1, &connect, &mut bytes);
         for _ in 0..4 {
             let publish = Packet::Publish(message("t", QoS::AtLeastOnce, b"x"));
@@ -425,10 +445,10 @@ fn a_client_that_is_too_fast_goes_on_at_home() {
     }
 }
 
-/// Nobody would be there any more to publish them.
+/// The stopped node can no longer publish the wills, so the cluster must keep them.
 #[test]
-fn a_broker_that_stops_leaves_the_wills_of_its_clients_to_the_cluster() {
-    let mut broker = TestBroker::configured(|config| config.threads = 4);
+fn shutdown_leaves_wills_to_the_cluster() {
+    let mut broker = TestBroker::with_config(|config| config.threads = 4);
     let ids: Vec<String> = (0..CLIENTS).map(|number| number.to_string()).collect();
     let clients = ids.iter().map(|id| {
         let will = LastWill {
@@ -445,38 +465,38 @@ fn a_broker_that_stops_leaves_the_wills_of_its_clients_to_the_cluster() {
         })
     });
     let mut clients: Vec<Client> = clients.collect();
-    clients.pop().unwrap().leave();
-    let plane = Arc::clone(&broker.plane);
+    clients.pop().unwrap().disconnect();
+    let control_plane = Arc::clone(&broker.control_plane);
     broker.drain();
-    assert_eq!(plane.wills_left(), CLIENTS - 1);
+    assert_eq!(control_plane.restart_and_count_wills(), CLIENTS - 1);
 }
 
-/// Each claims the id before the claim of the one before it is decided.
+/// Each connection claims the client ID before the previous connection's claim has committed.
 #[test]
-fn the_last_of_three_quick_connections_stays() {
+fn last_of_three_racing_connections_wins() {
     let broker = TestBroker::start();
     let connect = Connect::new(Version::V5, "client");
-    let begin = || {
-        let mut client = broker.socket(Version::V5);
+    let start_connect = || {
+        let mut client = broker.open_socket(Version::V5);
         client.send(&Packet::Connect(connect.clone()));
         client
     };
-    broker.plane.hold_back();
-    let mut first = begin();
-    broker.plane.wait_for_undecided(1);
-    let mut second = begin();
-    broker.plane.wait_for_undecided(2);
-    broker.plane.decide_one();
+    broker.control_plane.pause_commits();
+    let mut first = start_connect();
+    broker.control_plane.wait_for_pending_proposals(1);
+    let mut second = start_connect();
+    broker.control_plane.wait_for_pending_proposals(2);
+    broker.control_plane.commit_next();
     assert!(matches!(first.receive().packet(), Packet::ConnAck(_)));
-    let mut third = begin();
-    broker.plane.wait_for_undecided(2);
-    // The second has lost, and claims again behind the third.
-    broker.plane.decide_one();
-    broker.plane.wait_for_undecided(2);
-    broker.plane.decide_one();
+    let mut third = start_connect();
+    broker.control_plane.wait_for_pending_proposals(2);
+    // The second connection loses its claim and retries, which queues it behind the third.
+    broker.control_plane.commit_next();
+    broker.control_plane.wait_for_pending_proposals(2);
+    broker.control_plane.commit_next();
     assert!(matches!(third.receive().packet(), Packet::ConnAck(_)));
-    first.expect_end(ReasonCode::SessionTakenOver);
-    broker.plane.decide_one();
+    first.expect_disconnect(ReasonCode::SessionTakenOver);
+    broker.control_plane.commit_next();
     second.expect_closed();
-    third.expect_silence();
+    third.expect_nothing_pending();
 }

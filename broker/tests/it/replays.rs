@@ -1,5 +1,5 @@
-//! What a client has yet to get when it subscribes or comes back, and how much of it the
-//! broker does at once.
+//! Tests of bulk deliveries that the broker spreads over time: retained messages after a SUBSCRIBE,
+//! and retransmissions after a reconnect.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
@@ -7,31 +7,31 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{Client, TestBroker, message};
 
-fn retain(publisher: &mut Client, topic: &str) {
+fn publish_retained(publisher: &mut Client, topic: &str) {
     let retained = Publish {
         retain: true,
-        ..message(topic, QoS::AtLeastOnce, b"kept")
+        ..message(topic, QoS::AtLeastOnce, b"retained")
     };
     publisher.publish(&retained);
 }
 
-fn retain_many(broker: &TestBroker, count: usize) {
+fn publish_many_retained(broker: &TestBroker, count: usize) {
     let mut publisher = broker.client(Version::V5, "publisher");
     for number in 0..count {
-        retain(&mut publisher, &format!("many/{number}"));
+        publish_retained(&mut publisher, &format!("many/{number}"));
     }
 }
 
-fn lasting(version: Version) -> Connect<'static> {
+fn persistent_connect(version: Version) -> Connect<'static> {
     Connect {
         clean_start: false,
-        session_expiry_s: version.is_5().then_some(600),
-        ..Connect::new(version, "lasting")
+        session_expiry_s: version.is_v5().then_some(600),
+        ..Connect::new(version, "persistent")
     }
 }
 
-/// The topics of so many messages, after which no more come.
-fn topics(client: &mut Client, count: usize) -> Vec<String> {
+/// Receives and acknowledges exactly `count` messages, and returns their topics.
+fn receive_topics(client: &mut Client, count: usize) -> Vec<String> {
     let mut topics = Vec::new();
     while topics.len() < count {
         let received = client.receive();
@@ -40,34 +40,34 @@ fn topics(client: &mut Client, count: usize) -> Vec<String> {
             topics.push(publish.topic.to_owned());
         }
     }
-    client.expect_silence();
+    client.expect_nothing_pending();
     topics
 }
 
-/// A turn has an end, and what is left comes in the next ones: here filters that match
-/// nothing and have to be compared with all the same come before the one that does.
+/// The retained message scan has a work budget per event-loop iteration. Filters that match nothing
+/// use it up first, so the scan must resume later to reach the filter that matches.
 #[test]
-fn all_retained_messages_come_though_they_are_looked_for_bit_by_bit() {
+fn incremental_scan_delivers_all_retained_messages() {
     const RETAINED: usize = 600;
     let broker = TestBroker::start();
-    retain_many(&broker, RETAINED);
+    publish_many_retained(&broker, RETAINED);
     let mut client = broker.client(Version::V5, "client");
     let filters: Vec<String> = (0..15).map(|number| format!("+/+/{number}")).collect();
-    let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     let filters = filters.iter().map(String::as_str).chain(["many/+"]);
     let filters: Vec<_> = filters.map(|filter| (filter, options)).collect();
     client.subscribe(&filters);
-    let mut topics = topics(&mut client, RETAINED);
+    let mut topics = receive_topics(&mut client, RETAINED);
     topics.sort_unstable();
     topics.dedup();
     assert_eq!(topics.len(), RETAINED);
 }
 
-/// While a client takes nothing, a SUBSCRIBE that it repeats costs nothing more.
+/// While the client's in-flight window is full, repeating a SUBSCRIBE queues no further replays.
 #[test]
-fn whoever_subscribes_again_and_again_waits_once() {
+fn repeated_subscribe_queues_one_retained_replay() {
     let broker = TestBroker::start();
-    retain(&mut broker.client(Version::V5, "publisher"), "kept");
+    publish_retained(&mut broker.client(Version::V5, "publisher"), "retained");
     let mut client = broker.client(Version::V3_1_1, "client");
     client.subscribe_to("t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
@@ -77,58 +77,62 @@ fn whoever_subscribes_again_and_again_waits_once() {
     let mut unacknowledged = Vec::new();
     while unacknowledged.len() < 32 {
         let received = client.receive();
-        assert_eq!(received.publish().topic, "t");
+        assert_eq!(received.as_publish().topic, "t");
         unacknowledged.push(received);
     }
-    let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     for _ in 0..10 {
-        client.subscribe(&[("kept", options); 10]);
+        client.subscribe(&[("retained", options); 10]);
     }
     for received in &unacknowledged {
-        client.acknowledge(&received.publish());
+        client.acknowledge(&received.as_publish());
     }
-    assert_eq!(topics(&mut client, 2), ["t", "kept"]);
+    assert_eq!(receive_topics(&mut client, 2), ["t", "retained"]);
 }
 
-/// A session that lasts has subscribed for good.
+/// The client of a persistent session does not subscribe again, so the replay must continue.
 #[test]
-fn retained_messages_go_on_where_a_lost_connection_ended() {
+fn retained_replay_resumes_after_reconnect() {
     const RETAINED: usize = 100;
     for version in [Version::V3_1_1, Version::V5] {
         let broker = TestBroker::start();
-        retain_many(&broker, RETAINED);
-        let mut client = broker.connect(&lasting(version));
+        publish_many_retained(&broker, RETAINED);
+        let mut client = broker.connect(&persistent_connect(version));
         client.subscribe_to("many/+", QoS::AtLeastOnce);
-        let first = client.receive().publish().topic.to_owned();
-        client.vanish();
+        let unacked_topic = client.receive().as_publish().topic.to_owned();
+        client.close_without_disconnect();
 
-        let mut client = broker.connect(&lasting(version));
-        let mut topics = topics(&mut client, RETAINED);
-        assert!(topics.contains(&first), "it was not acknowledged");
+        let mut client = broker.connect(&persistent_connect(version));
+        let mut topics = receive_topics(&mut client, RETAINED);
+        assert!(
+            topics.contains(&unacked_topic),
+            "the unacknowledged message should be sent again"
+        );
         topics.sort_unstable();
         topics.dedup();
         assert_eq!(topics.len(), RETAINED);
     }
 }
 
-/// More than is written at once; the client acknowledges when it has seen them all.
+/// The retransmissions exceed what the broker writes at once, and it must not wait for acks to send
+/// the rest.
 #[test]
-fn large_messages_are_all_sent_again_before_any_is_acknowledged() {
+fn large_retransmissions_do_not_wait_for_acks() {
     const MESSAGES: usize = 32;
     let payload = vec![7; 30_000];
     let broker = TestBroker::start();
-    let mut client = broker.connect(&lasting(Version::V5));
+    let mut client = broker.connect(&persistent_connect(Version::V5));
     client.subscribe_to("t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     for _ in 0..MESSAGES {
         publisher.publish(&message("t", QoS::AtLeastOnce, &payload));
         client.expect_message("t", &payload);
     }
-    client.vanish();
-    let mut client = broker.connect(&lasting(Version::V5));
+    client.close_without_disconnect();
+    let mut client = broker.connect(&persistent_connect(Version::V5));
     for _ in 0..MESSAGES {
         let received = client.expect_message("t", &payload);
-        assert!(received.publish().duplicate);
+        assert!(received.as_publish().duplicate);
     }
-    client.expect_silence();
+    client.expect_nothing_pending();
 }

@@ -1,4 +1,5 @@
-//! Retained messages, while they and the routes of their subscribers are decided.
+//! Tests of races between publishing a retained message and subscribing to its topic, both of which
+//! take effect through cluster commits.
 
 use std::thread;
 
@@ -8,19 +9,22 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{Client, TestBroker, message};
 
-fn retained<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
+fn retained_message<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
     Publish {
         retain: true,
         ..message(topic, QoS::AtMostOnce, payload)
     }
 }
 
-fn ask_for(client: &mut Client, filter: &str) {
-    client.ask_for(1, &[(filter, SubscriptionOptions::of_qos(QoS::AtMostOnce))]);
+fn send_subscribe(client: &mut Client, filter: &str) {
+    client.send_subscribe(
+        1,
+        &[(filter, SubscriptionOptions::from_qos(QoS::AtMostOnce))],
+    );
 }
 
-/// The payloads of all messages that come before the answer to a PINGREQ.
-fn payloads(client: &mut Client) -> Vec<Vec<u8>> {
+/// Returns the payloads of all messages that arrive before the response to a new PINGREQ.
+fn pending_payloads(client: &mut Client) -> Vec<Vec<u8>> {
     client.send(&Packet::PingReq);
     let mut payloads = Vec::new();
     loop {
@@ -33,40 +37,40 @@ fn payloads(client: &mut Client) -> Vec<Vec<u8>> {
     }
 }
 
-/// The subscriber has the newer one live. What is retained at the moment at which its
-/// route is decided is older.
+/// The subscriber receives the newer message live, but the older one is still the retained message
+/// when its route commits.
 #[test]
-fn an_older_retained_message_does_not_come_after_a_newer_live_one() {
+fn stale_retained_message_is_not_sent_after_newer_live_one() {
     for newer in [&b"new"[..], b""] {
         let broker = TestBroker::start();
         let mut publisher = broker.client(Version::V5, "publisher");
         let mut subscriber = broker.client(Version::V5, "subscriber");
-        let mut later = broker.client(Version::V5, "later");
-        publisher.publish(&retained("t", b"old"));
+        let mut late_subscriber = broker.client(Version::V5, "later");
+        publisher.publish(&retained_message("t", b"old"));
         publisher.send(&Packet::PingReq);
         assert_eq!(publisher.receive().packet(), Packet::PingResp);
-        broker.plane.hold_back();
-        ask_for(&mut subscriber, "t");
-        broker.plane.wait_for_undecided(1);
-        publisher.publish(&retained("t", newer));
-        broker.plane.wait_for_undecided(2);
-        assert_eq!(payloads(&mut subscriber), [newer]);
-        broker.plane.decide_one();
+        broker.control_plane.pause_commits();
+        send_subscribe(&mut subscriber, "t");
+        broker.control_plane.wait_for_pending_proposals(1);
+        publisher.publish(&retained_message("t", newer));
+        broker.control_plane.wait_for_pending_proposals(2);
+        assert_eq!(pending_payloads(&mut subscriber), [newer]);
+        broker.control_plane.commit_next();
         while !matches!(subscriber.receive().packet(), Packet::SubAck(_)) {}
-        assert_eq!(payloads(&mut subscriber), [b""; 0]);
-        broker.plane.decide_one();
-        assert_eq!(payloads(&mut subscriber), [b""; 0]);
-        // Whoever comes later gets what is retained by then.
-        ask_for(&mut later, "t");
+        assert_eq!(pending_payloads(&mut subscriber), [b""; 0]);
+        broker.control_plane.commit_next();
+        assert_eq!(pending_payloads(&mut subscriber), [b""; 0]);
+        // A later subscriber gets the current retained message, if any.
+        send_subscribe(&mut late_subscriber, "t");
         let expected: &[&[u8]] = if newer.is_empty() { &[] } else { &[newer] };
-        assert_eq!(payloads(&mut later), expected);
+        assert_eq!(pending_payloads(&mut late_subscriber), expected);
     }
 }
 
-/// Whoever subscribes at the very moment has it live or because it is retained.
+/// A client that subscribes during the publish must get the message either live or as retained.
 #[test]
-fn a_retained_message_reaches_who_subscribes_meanwhile() {
-    let broker = TestBroker::configured(|config| config.threads = 4);
+fn retained_message_reaches_concurrent_subscribers() {
+    let broker = TestBroker::with_config(|config| config.threads = 4);
     let mut publisher = broker.client(Version::V5, "publisher");
     let mut subscribers: Vec<_> = (0..4)
         .map(|number| broker.client(Version::V5, &format!("subscriber {number}")))
@@ -77,19 +81,19 @@ fn a_retained_message_reaches_who_subscribes_meanwhile() {
             let topic = &topic;
             for subscriber in &mut subscribers {
                 scope.spawn(move || {
-                    ask_for(subscriber, topic);
+                    send_subscribe(subscriber, topic);
                     loop {
                         let received = subscriber.receive();
                         match received.packet() {
                             Packet::Publish(publish) if publish.topic == topic => break,
-                            // Another round's, live and then because it was retained.
+                            // An earlier round's message may arrive twice: live, then as retained.
                             Packet::Publish(_) | Packet::SubAck(_) => {}
-                            other => panic!("{other:?}"),
+                            other => panic!("unexpected packet: {other:?}"),
                         }
                     }
                 });
             }
-            publisher.publish(&retained(topic, b"x"));
+            publisher.publish(&retained_message(topic, b"x"));
         });
     }
 }

@@ -1,4 +1,4 @@
-//! The way of a message through a real socket, once for each kind.
+//! Smoke tests of the broker's basic features and limits over plain TCP.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,24 +10,25 @@ use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{PATIENCE, SHORT_TIMEOUT, TestBroker, VERSIONS, message};
+use crate::support::{SHORT_TIMEOUT, TEST_TIMEOUT, TestBroker, VERSIONS, message};
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 #[test]
-fn a_message_goes_from_any_version_to_any_version() {
+fn messages_are_delivered_between_all_protocol_versions() {
     let broker = TestBroker::start();
-    for (from, to) in VERSIONS
-        .into_iter()
-        .flat_map(|from| VERSIONS.map(|to| (from, to)))
+    for (publisher_version, subscriber_version) in
+        VERSIONS.into_iter().flat_map(|publisher_version| {
+            VERSIONS.map(|subscriber_version| (publisher_version, subscriber_version))
+        })
     {
-        let mut subscriber = broker.client(to, "subscriber");
-        let mut publisher = broker.client(from, "publisher");
+        let mut subscriber = broker.client(subscriber_version, "subscriber");
+        let mut publisher = broker.client(publisher_version, "publisher");
         for qos in EVERY_QOS {
             subscriber.subscribe_to("a/+", qos);
             publisher.publish(&message("a/b", qos, b"hello"));
             let received = subscriber.receive();
-            let publish = received.publish();
+            let publish = received.as_publish();
             assert_eq!((publish.topic, publish.payload), ("a/b", &b"hello"[..]));
             assert_eq!(publish.qos, qos);
             assert!(!publish.retain);
@@ -37,21 +38,21 @@ fn a_message_goes_from_any_version_to_any_version() {
 }
 
 #[test]
-fn a_large_message_arrives_as_it_is() {
+fn large_message_arrives_intact() {
     let broker = TestBroker::start();
-    let payload: Vec<u8> = (0..900_000).map(|at: u32| (at % 251) as u8).collect();
+    let payload: Vec<u8> = (0..900_000).map(|index: u32| (index % 251) as u8).collect();
     let mut subscriber = broker.client(Version::V5, "subscriber");
     subscriber.subscribe_to("large", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V3_1_1, "publisher");
     publisher.publish(&message("large", QoS::AtLeastOnce, &payload));
     let received = subscriber.receive();
-    assert!(received.publish().payload == payload);
-    subscriber.acknowledge(&received.publish());
-    subscriber.expect_silence();
+    assert!(received.as_publish().payload == payload);
+    subscriber.acknowledge(&received.as_publish());
+    subscriber.expect_nothing_pending();
 }
 
 #[test]
-fn retained_messages_come_to_those_who_subscribe_later() {
+fn retained_messages_reach_later_subscribers() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
     for topic in ["r/1", "r/2", "r/1/deep"] {
@@ -63,91 +64,95 @@ fn retained_messages_come_to_those_who_subscribe_later() {
     subscriber.subscribe_to("r/+", QoS::AtMostOnce);
     for topic in ["r/1", "r/2"] {
         let received = subscriber.receive();
-        assert_eq!(received.publish().topic, topic);
-        assert!(received.publish().retain);
+        assert_eq!(received.as_publish().topic, topic);
+        assert!(received.as_publish().retain);
     }
-    subscriber.expect_silence();
-    let mut nothing = message("r/1", QoS::AtLeastOnce, b"");
-    nothing.retain = true;
-    publisher.publish(&nothing);
+    subscriber.expect_nothing_pending();
+    let mut tombstone = message("r/1", QoS::AtLeastOnce, b"");
+    tombstone.retain = true;
+    publisher.publish(&tombstone);
     let received = subscriber.receive();
-    assert!(!received.publish().retain);
+    assert!(!received.as_publish().retain);
     subscriber.subscribe_to("r/+", QoS::AtMostOnce);
-    assert_eq!(subscriber.receive().publish().topic, "r/2");
-    subscriber.expect_silence();
+    assert_eq!(subscriber.receive().as_publish().topic, "r/2");
+    subscriber.expect_nothing_pending();
 }
 
 #[test]
-fn a_session_waits_for_its_client() {
+fn offline_session_queues_qos_1_and_2_messages() {
     let broker = TestBroker::start();
-    let mut connect = Connect::new(Version::V5, "sleeper");
+    let mut connect = Connect::new(Version::V5, "subscriber");
     connect.session_expiry_s = Some(60);
-    let mut sleeper = broker.connect(&connect);
-    sleeper.subscribe_to("dream", QoS::ExactlyOnce);
-    sleeper.send(&Packet::Disconnect(quorate_mqtt::packet::Disconnect::new(
+    let mut subscriber = broker.connect(&connect);
+    subscriber.subscribe_to("queued", QoS::ExactlyOnce);
+    subscriber.send(&Packet::Disconnect(quorate_mqtt::packet::Disconnect::new(
         ReasonCode::Success,
     )));
-    sleeper.expect_closed();
+    subscriber.expect_closed();
     let mut publisher = broker.client(Version::V5, "publisher");
     for qos in EVERY_QOS {
-        publisher.publish(&message("dream", qos, &[qos as u8]));
+        publisher.publish(&message("queued", qos, &[qos as u8]));
     }
     connect.clean_start = false;
-    let mut sleeper = broker.socket(Version::V5);
-    let connack = sleeper.connect(&connect);
-    assert_eq!(connack.body[0], 1, "the session is present");
+    let mut subscriber = broker.open_socket(Version::V5);
+    let connack = subscriber.connect(&connect);
+    assert_eq!(connack.body[0], 1, "Session Present should be set");
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-        let received = sleeper.receive();
-        assert_eq!(received.publish().payload, [qos as u8]);
-        sleeper.acknowledge(&received.publish());
+        let received = subscriber.receive();
+        assert_eq!(received.as_publish().payload, [qos as u8]);
+        subscriber.acknowledge(&received.as_publish());
     }
-    sleeper.expect_silence();
+    subscriber.expect_nothing_pending();
 }
 
 #[test]
-fn there_are_only_so_many_sessions() {
-    let broker = TestBroker::configured(|config| config.max_sessions = 2);
+fn max_sessions_limits_persistent_sessions() {
+    let broker = TestBroker::with_config(|config| config.max_sessions = 2);
     let mut connect = Connect::new(Version::V5, "one");
     connect.session_expiry_s = Some(60);
-    broker.connect(&connect).leave();
+    broker.connect(&connect).disconnect();
     connect.client_id = "two";
-    broker.connect(&connect).leave();
+    broker.connect(&connect).disconnect();
     let mut third = Connect::new(Version::V5, "three");
     third.session_expiry_s = Some(60);
-    let code = broker.socket(Version::V5).ask_to_be_let_in(&third);
+    let code = broker.open_socket(Version::V5).try_connect(&third);
     assert_eq!(code, ReasonCode::QuotaExceeded as u8);
     let mut third = Connect::new(Version::V3_1_1, "three");
     third.clean_start = false;
-    let code = broker.socket(Version::V3_1_1).ask_to_be_let_in(&third);
+    let code = broker.open_socket(Version::V3_1_1).try_connect(&third);
     assert_eq!(code, 3);
-    // This one leaves nothing behind.
-    broker.client(Version::V3_1_1, "three").leave();
+    // A clean session does not count towards the limit.
+    broker.client(Version::V3_1_1, "three").disconnect();
 
     connect.clean_start = false;
-    let mut two = broker.socket(Version::V5);
-    assert_eq!(two.connect(&connect).body[0], 1, "the session is present");
-    two.leave();
-    // Its session ends now, and leaves its place to another.
-    broker.client(Version::V5, "two").leave();
-    let patience = Instant::now() + PATIENCE;
-    while broker.socket(Version::V3_1_1).ask_to_be_let_in(&third) != 0 {
-        assert!(Instant::now() < patience, "no place was left");
+    let mut resumed = broker.open_socket(Version::V5);
+    assert_eq!(
+        resumed.connect(&connect).body[0],
+        1,
+        "Session Present should be set"
+    );
+    resumed.disconnect();
+    // A clean start discards this session and frees its slot.
+    broker.client(Version::V5, "two").disconnect();
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while broker.open_socket(Version::V3_1_1).try_connect(&third) != 0 {
+        assert!(Instant::now() < deadline, "session slot was not freed");
     }
 }
 
 #[test]
-fn whoever_comes_later_takes_the_id_over() {
+fn later_connection_takes_over_client_id() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut first = broker.client(version, "same");
         let mut second = broker.client(version, "same");
-        first.expect_end(ReasonCode::SessionTakenOver);
-        second.expect_silence();
+        first.expect_disconnect(ReasonCode::SessionTakenOver);
+        second.expect_nothing_pending();
     }
 }
 
 #[test]
-fn one_of_a_group_gets_each_message() {
+fn shared_group_distributes_messages_evenly() {
     let broker = TestBroker::start();
     let mut members: Vec<_> = ["a", "b", "c"]
         .map(|id| {
@@ -163,33 +168,33 @@ fn one_of_a_group_gets_each_message() {
     for member in &mut members {
         for _ in 0..3 {
             let received = member.receive();
-            member.acknowledge(&received.publish());
+            member.acknowledge(&received.as_publish());
         }
-        member.expect_silence();
+        member.expect_nothing_pending();
     }
 }
 
 #[test]
-fn what_a_member_leaves_goes_to_another() {
+fn unacked_shared_message_goes_to_another_member() {
     let broker = TestBroker::start();
     let mut first = broker.client(Version::V5, "first");
     first.subscribe_to("$share/g/work", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("work", QoS::AtLeastOnce, b"1"));
-    assert_eq!(first.receive().publish().payload, b"1");
+    assert_eq!(first.receive().as_publish().payload, b"1");
     let mut second = broker.client(Version::V5, "second");
     second.subscribe_to("$share/g/work", QoS::AtLeastOnce);
     drop(first);
-    assert_eq!(second.receive().publish().payload, b"1");
+    assert_eq!(second.receive().as_publish().payload, b"1");
 }
 
 #[test]
-fn a_will_is_published_for_who_goes_without_a_word() {
+fn will_is_published_only_without_disconnect() {
     let broker = TestBroker::start();
     let mut watcher = broker.client(Version::V5, "watcher");
     watcher.subscribe_to("gone", QoS::AtLeastOnce);
     for version in VERSIONS {
-        let mut connect = Connect::new(version, "mortal");
+        let mut connect = Connect::new(version, "with-will");
         connect.will = Some(quorate_mqtt::packet::LastWill {
             topic: "gone",
             payload: b"bye",
@@ -198,23 +203,23 @@ fn a_will_is_published_for_who_goes_without_a_word() {
             delay_s: 0,
             properties: Default::default(),
         });
-        let mortal = broker.connect(&connect);
-        drop(mortal);
+        let abrupt_client = broker.connect(&connect);
+        drop(abrupt_client);
         let received = watcher.receive();
-        assert_eq!(received.publish().payload, b"bye");
-        watcher.acknowledge(&received.publish());
-        let mut polite = broker.connect(&connect);
-        polite.send(&Packet::Disconnect(quorate_mqtt::packet::Disconnect::new(
+        assert_eq!(received.as_publish().payload, b"bye");
+        watcher.acknowledge(&received.as_publish());
+        let mut graceful_client = broker.connect(&connect);
+        graceful_client.send(&Packet::Disconnect(quorate_mqtt::packet::Disconnect::new(
             ReasonCode::Success,
         )));
-        polite.expect_closed();
-        watcher.expect_silence();
+        graceful_client.expect_closed();
+        watcher.expect_nothing_pending();
     }
 }
 
 #[test]
-fn whoever_does_not_read_is_sent_away_and_costs_no_memory() {
-    let broker = TestBroker::with(Limits {
+fn subscriber_that_does_not_read_is_disconnected() {
+    let broker = TestBroker::with_limits(Limits {
         max_queue_bytes: 64 * 1024,
         ..Limits::default()
     });
@@ -222,11 +227,11 @@ fn whoever_does_not_read_is_sent_away_and_costs_no_memory() {
     idle.subscribe_to("flood", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     let payload = vec![7; 100_000];
-    // More than the sockets of both sides, the output and the queue can hold.
+    // More than both socket buffers, the broker's output buffer and the session queue can hold.
     for _ in 0..300 {
         publisher.publish(&message("flood", QoS::AtLeastOnce, &payload));
     }
-    publisher.expect_silence();
+    publisher.expect_nothing_pending();
     let mut received = 0;
     while let Some(packet) = idle.try_receive() {
         received += 1;
@@ -234,12 +239,15 @@ fn whoever_does_not_read_is_sent_away_and_costs_no_memory() {
             assert_eq!(disconnect.reason, ReasonCode::QuotaExceeded);
         }
     }
-    assert!(received < 300, "{received} packets came");
+    assert!(
+        received < 300,
+        "received {received} packets before the disconnect"
+    );
 }
 
-/// It says nothing else meanwhile, and could not.
+/// A client cannot send PINGREQ in the middle of a packet, so partial packets count as activity.
 #[test]
-fn whoever_sends_a_large_message_slowly_is_not_silent() {
+fn slowly_sent_packet_keeps_connection_alive() {
     let broker = TestBroker::start();
     let mut subscriber = broker.client(Version::V5, "subscriber");
     subscriber.subscribe_to("t", QoS::AtLeastOnce);
@@ -250,23 +258,23 @@ fn whoever_sends_a_large_message_slowly_is_not_silent() {
     let mut bytes = Vec::new();
     let publish = message("t", QoS::AtLeastOnce, &payload);
     encode(Version::V5, &Packet::Publish(publish), &mut bytes);
-    for part in bytes.chunks(bytes.len() / 16 + 1) {
+    for chunk in bytes.chunks(bytes.len() / 16 + 1) {
         thread::sleep(Duration::from_millis(400));
-        slow.send_bytes(part);
+        slow.send_bytes(chunk);
     }
     assert!(matches!(slow.receive().packet(), Packet::PubAck(_)));
-    subscriber.take_message("t", &payload);
+    subscriber.expect_and_ack("t", &payload);
 }
 
 #[test]
-fn the_filters_of_a_client_have_so_many_bytes() {
-    let broker = TestBroker::with(Limits {
+fn max_subscription_bytes_is_enforced() {
+    let broker = TestBroker::with_limits(Limits {
         max_subscription_bytes: 10,
         ..Limits::default()
     });
     let mut client = broker.client(Version::V5, "client");
-    let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
-    let codes = client.subscribe(&["12345", "67890", "1", "12345"].map(|text| (text, options)));
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    let codes = client.subscribe(&["12345", "67890", "1", "12345"].map(|filter| (filter, options)));
     let (granted, refused) = (ReasonCode::Success, ReasonCode::QuotaExceeded);
     assert_eq!(codes, [granted, granted, refused, granted]);
     client.unsubscribe(&["67890"]);
@@ -274,12 +282,13 @@ fn the_filters_of_a_client_have_so_many_bytes() {
     assert_eq!(codes, [granted]);
 }
 
-/// Those of shared subscriptions go with each message that comes from another node.
+/// Group names are included in messages forwarded between nodes, so shared subscriptions have a
+/// tighter size limit than plain ones.
 #[test]
-fn names_of_groups_have_a_bound_of_their_own() {
+fn shared_subscriptions_have_their_own_size_limit() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
-    let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     let [a, b] = ["a", "b"].map(|letter| letter.repeat(40_000));
     let filters = [format!("$share/{a}/t"), format!("$share/{b}/t"), a];
     let codes = client.subscribe(&filters.each_ref().map(|filter| (filter.as_str(), options)));
@@ -288,8 +297,8 @@ fn names_of_groups_have_a_bound_of_their_own() {
 }
 
 #[test]
-fn filters_that_are_not_taken_are_named_one_by_one() {
-    let broker = TestBroker::with(Limits {
+fn suback_gives_a_reason_for_each_rejected_filter() {
+    let broker = TestBroker::with_limits(Limits {
         max_subscriptions: 1,
         max_topic_levels: 3,
         wildcard_subscriptions: false,
@@ -297,7 +306,7 @@ fn filters_that_are_not_taken_are_named_one_by_one() {
         ..Limits::default()
     });
     let mut client = broker.client(Version::V5, "client");
-    let options = SubscriptionOptions::of_qos(QoS::AtLeastOnce);
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
     let filters = ["a", "a/#", "$share/g/a", "a/b/c/d", "b", "a"];
     let codes = client.subscribe(&filters.map(|filter| (filter, options)));
     assert_eq!(
@@ -315,31 +324,34 @@ fn filters_that_are_not_taken_are_named_one_by_one() {
     client.send(&Packet::Publish(publish.clone()));
     match client.receive().packet() {
         Packet::PubAck(ack) => assert_eq!(ack.reason, ReasonCode::TopicNameInvalid),
-        other => panic!("{other:?} instead of a PUBACK"),
+        other => panic!("expected a PUBACK, got {other:?}"),
     }
     publish.qos = QoS::AtMostOnce;
     publish.packet_id = None;
     client.send(&Packet::Publish(publish));
-    client.expect_end(ReasonCode::TopicNameInvalid);
+    client.expect_disconnect(ReasonCode::TopicNameInvalid);
 }
 
-/// However soon it had to send its first one.
+/// The wait for a client to close is limited by `drain_timeout`, not by `first_packet_timeout`.
 #[test]
-fn whoever_is_sent_away_has_its_time_to_read_that() {
-    let broker = TestBroker::configured(|config| {
+fn drain_waits_for_client_to_read_disconnect() {
+    let broker = TestBroker::with_config(|config| {
         config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
         config.drain_timeout = Duration::from_secs(60);
     });
     let mut client = broker.client(Version::V5, "client");
-    let stopping = thread::spawn(move || drop(broker));
+    let drain_thread = thread::spawn(move || drop(broker));
     match client.receive().packet() {
-        Packet::Disconnect(goodbye) => {
-            assert_eq!(goodbye.reason, ReasonCode::ServerShuttingDown);
+        Packet::Disconnect(disconnect) => {
+            assert_eq!(disconnect.reason, ReasonCode::ServerShuttingDown);
         }
-        other => panic!("{other:?} instead of a DISCONNECT"),
+        other => panic!("expected a DISCONNECT, got {other:?}"),
     }
     thread::sleep(SHORT_TIMEOUT + Duration::from_secs(1));
-    assert!(!stopping.is_finished(), "the client was not waited for");
+    assert!(
+        !drain_thread.is_finished(),
+        "broker did not wait for the client to close"
+    );
     drop(client);
-    stopping.join().unwrap();
+    drain_thread.join().unwrap();
 }

@@ -1,15 +1,18 @@
+//! The lowest-precedence configuration layer: the default values declared in the schema.
+
 use crate::origin::Origin;
 use crate::schema::{self, SECTIONS, Section};
-use crate::setting::{Layer, lenient};
+use crate::setting::{Layer, parse_lenient};
 
-/// Built in. They are written as in the environment and read the same way.
+/// Defaults of all sections except listeners, whose names are not known yet. They are parsed like
+/// environment variable values.
 pub(crate) fn defaults() -> Layer {
-    let fixed = SECTIONS.iter().filter(|section| !section.is_named());
-    defaults_of(fixed.map(|section| section.path))
+    let fixed_sections = SECTIONS.iter().filter(|section| !section.is_named());
+    defaults_for(fixed_sections.map(|section| section.path))
 }
 
-/// Those of sections that may have names of the user's.
-pub(crate) fn defaults_of<'a>(sections: impl IntoIterator<Item = &'a str>) -> Layer {
+/// Defaults of the given sections, which may include listeners such as `listeners.tcp.default`.
+pub(crate) fn defaults_for<'a>(sections: impl IntoIterator<Item = &'a str>) -> Layer {
     let mut layer = Layer::default();
     for path in sections {
         let path: Vec<&str> = path.split('.').collect();
@@ -17,7 +20,7 @@ pub(crate) fn defaults_of<'a>(sections: impl IntoIterator<Item = &'a str>) -> La
         for key in keys {
             if let Some(text) = key.default {
                 let path = [path.as_slice(), &[key.name]].concat();
-                let value = lenient(key.shape, text);
+                let value = parse_lenient(key.value_type, text);
                 layer.set(&path, key, &value, 0, &|_| Origin::DEFAULT);
             }
         }

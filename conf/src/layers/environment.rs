@@ -1,47 +1,49 @@
-use crate::origin::Origin;
-use crate::schema::{self, Place, VARIABLE_PREFIX};
-use crate::setting::{Layer, lenient};
-use crate::unknown::{VARIABLES_OF_COMMANDS, unknown_variable};
+//! The environment layer of the configuration: `QUORATE_NODE__NAME` sets `node.name`.
 
-/// `QUORATE_NODE__NAME` sets `node.name`. Variables without the prefix are
-/// somebody else's.
+use crate::origin::Origin;
+use crate::schema::{self, PathKind, VARIABLE_PREFIX};
+use crate::setting::{Layer, parse_lenient};
+use crate::unknown::{CLI_VARIABLES, unknown_variable};
+
+/// Reads the `QUORATE_` variables and ignores all others. An unknown `QUORATE_` variable is an
+/// error unless it belongs to the CLI or was injected by Kubernetes.
 pub(crate) fn environment(variables: &[(String, String)]) -> Layer {
     let mut layer = Layer::default();
     for (variable, text) in variables {
-        let Some(rest) = variable.strip_prefix(VARIABLE_PREFIX) else {
+        let Some(unprefixed) = variable.strip_prefix(VARIABLE_PREFIX) else {
             continue;
         };
-        let path = rest.to_lowercase().replace("__", ".");
+        let path = unprefixed.to_lowercase().replace("__", ".");
         let parts: Vec<&str> = path.split('.').collect();
-        match schema::place(&parts) {
-            Place::Key(key) if schema::variable(&path) == *variable => {
-                let value = lenient(key.shape, text);
+        match schema::lookup(&parts) {
+            PathKind::Key(key) if schema::variable_name(&path) == *variable => {
+                let value = parse_lenient(key.value_type, text);
                 layer.set(&parts, key, &value, 0, &|_| Origin::variable(variable));
             }
-            _ if VARIABLES_OF_COMMANDS.contains(&variable.as_str()) => {}
-            _ if is_service_link(rest, text) => {}
+            _ if CLI_VARIABLES.contains(&variable.as_str()) => {}
+            _ if is_service_link(unprefixed, text) => {}
             _ => layer.problems.push(unknown_variable(variable)),
         }
     }
     layer
 }
 
-/// Kubernetes describes each Service of the namespace to every pod. One that
-/// is called `quorate` or `quorate-cores` yields `QUORATE_SERVICE_HOST`,
-/// `QUORATE_CORES_PORT_4370_UDP_ADDR` and so on; nobody wrote those.
-fn is_service_link(rest: &str, text: &str) -> bool {
-    let is_port_detail = rest.split_once("PORT_").is_some_and(|(_, detail)| {
+/// Whether a variable is a Kubernetes service link. Kubernetes injects these into every pod for
+/// each Service in the namespace, so a Service named `quorate` or `quorate-cores` yields
+/// `QUORATE_SERVICE_HOST`, `QUORATE_CORES_PORT_4370_UDP_ADDR` and so on.
+fn is_service_link(unprefixed: &str, text: &str) -> bool {
+    let is_port_detail = unprefixed.split_once("PORT_").is_some_and(|(_, detail)| {
         let digits = detail.bytes().take_while(u8::is_ascii_digit).count();
         let protocol = &detail[digits..];
         digits > 0
             && ["_TCP", "_UDP", "_SCTP"]
                 .iter()
-                .any(|one| protocol.starts_with(one))
+                .any(|suffix| protocol.starts_with(suffix))
     });
-    rest.ends_with("SERVICE_HOST")
-        || rest.ends_with("SERVICE_PORT")
-        || rest.contains("SERVICE_PORT_")
-        || (rest.ends_with("PORT") && text.contains("://"))
+    unprefixed.ends_with("SERVICE_HOST")
+        || unprefixed.ends_with("SERVICE_PORT")
+        || unprefixed.contains("SERVICE_PORT_")
+        || (unprefixed.ends_with("PORT") && text.contains("://"))
         || is_port_detail
 }
 
@@ -63,8 +65,8 @@ mod tests {
     }
 
     #[test]
-    fn other_peoples_variables_are_left_alone() {
-        let none = problems(&[
+    fn unrelated_variables_are_ignored() {
+        let reported = problems(&[
             ("PATH", "/bin"),
             ("QUORATE", "x"),
             ("QUORATE_ADMIN", "http://127.0.0.1:18083"),
@@ -76,23 +78,23 @@ mod tests {
             ("QUORATE_CORES_PORT_4370_UDP", "udp://10.96.0.8:4370"),
             ("QUORATE_CORES_PORT_4370_UDP_ADDR", "10.96.0.8"),
         ]);
-        assert_eq!(none, Vec::<String>::new());
+        assert_eq!(reported, Vec::<String>::new());
     }
 
     #[test]
-    fn unknown_variables_name_the_nearest() {
-        let sections = "a variable is QUORATE_SECTION__KEY with two underscores between them; \
-                        the sections are node, cluster, transport, broker, listeners, mqtt, subscribe, \
-                        sessions, auth, admin, log";
+    fn unknown_variables_get_suggestions() {
+        let generic_hint = "variables are named QUORATE_SECTION__KEY, with two underscores; the sections are \
+             node, cluster, transport, broker, listeners, mqtt, subscribe, sessions, auth, \
+             admin, log";
         for (variable, hint) in [
             ("QUORATE_NODE__NMAE", "did you mean QUORATE_NODE__NAME?"),
             ("QUORATE_NODE_NAME", "did you mean QUORATE_NODE__NAME?"),
             ("QUORATE_node__name", "did you mean QUORATE_NODE__NAME?"),
             ("QUORATE_TOKENS", "did you mean QUORATE_TOKEN?"),
-            ("QUORATE_ADMIN_URL", sections),
-            ("QUORATE_NODE", sections),
-            ("QUORATE_PORT", sections),
-            ("QUORATE_WEBHOOK__URL", sections),
+            ("QUORATE_ADMIN_URL", generic_hint),
+            ("QUORATE_NODE", generic_hint),
+            ("QUORATE_PORT", generic_hint),
+            ("QUORATE_WEBHOOK__URL", generic_hint),
             (
                 "QUORATE_MQTT__MAX_INFLIHGT",
                 "did you mean QUORATE_MQTT__MAX_INFLIGHT?",
@@ -107,7 +109,8 @@ mod tests {
             ),
             (
                 "QUORATE_LISTENERS__TCP__BIND",
-                "a listener has a name: did you mean QUORATE_LISTENERS__TCP__DEFAULT__BIND?",
+                "the listener name is missing: did you mean \
+                 QUORATE_LISTENERS__TCP__DEFAULT__BIND?",
             ),
             (
                 "QUORATE_LISTENERS__TCP___A__BIND",

@@ -1,72 +1,78 @@
+//! The file layer of the configuration: parses the TOML file given with `-c` and records the line
+//! of each value.
+
 use std::fs;
 use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
 
-use crate::cookie::{is_reference, open_to_others};
+use crate::cookie::{is_file_reference, permission_warning};
 use crate::origin::Origin;
 use crate::problem::Problem;
-use crate::schema::{self, Place};
+use crate::schema::{self, PathKind};
 use crate::setting::{Layer, Setting};
-use crate::unknown::{section_as_key, unknown};
+use crate::unknown::{section_as_key, unknown_path};
 
-/// `-c FILE`. One that cannot be read or is no TOML is no layer at all.
+/// Reads the file. Fails only if it is unreadable or not valid TOML; problems with individual keys
+/// are collected in the layer.
 pub(crate) fn file(path: &Path) -> Result<Layer, Problem> {
     let text = fs::read_to_string(path).map_err(|error| {
         Problem::new(format!(
             "cannot read the configuration file {}: {error}",
             path.display()
         ))
-        .with_hint("`quorate config example core` prints one to start from")
+        .with_hint("`quorate config example core` prints an example to start from")
     })?;
     let mut layer = parse(path, &text)?;
-    if layer.settings.iter().any(holds_cookie) {
-        layer.warnings.extend(open_to_others(path));
+    if layer.settings.iter().any(is_inline_cookie) {
+        layer.warnings.extend(permission_warning(path));
     }
     Ok(layer)
 }
 
 fn parse(path: &Path, text: &str) -> Result<Layer, Problem> {
-    let origin = |at: usize| Origin::file(path, line_of(text, at));
+    let origin_at = |offset: usize| Origin::file(path, line_number(text, offset));
     let table = DeTable::parse(text).map_err(|error| {
-        let at = error.span().map_or(0, |span| span.start);
-        // The parser's own report quotes the line, which may hold a secret.
-        Problem::new(format!("not valid TOML: {}", error.message())).from(&origin(at))
+        let offset = error.span().map_or(0, |span| span.start);
+        // Use only the message: the parser's full report quotes the line, which may hold a secret.
+        Problem::new(format!("not valid TOML: {}", error.message())).with_origin(&origin_at(offset))
     })?;
     let mut layer = Layer::default();
-    read_table(&mut layer, &[], table.get_ref(), &origin);
+    read_table(&mut layer, &[], table.get_ref(), &origin_at);
     Ok(layer)
 }
 
 fn read_table(
     layer: &mut Layer,
-    above: &[&str],
+    parent_path: &[&str],
     table: &DeTable<'_>,
-    origin: &dyn Fn(usize) -> Origin,
+    origin_at: &dyn Fn(usize) -> Origin,
 ) {
     for (name, value) in table {
-        let at = name.span().start;
-        let path = [above, &[name.get_ref().as_ref()]].concat();
-        match (schema::place(&path), value.get_ref()) {
-            (Place::Key(key), value) => layer.set(&path, key, value, at, origin),
-            (Place::Section, DeValue::Table(below)) => {
-                layer.name(&path, origin(at));
-                read_table(layer, &path, below, origin);
+        let offset = name.span().start;
+        let path = [parent_path, &[name.get_ref().as_ref()]].concat();
+        match (schema::lookup(&path), value.get_ref()) {
+            (PathKind::Key(key), value) => layer.set(&path, key, value, offset, origin_at),
+            (PathKind::Section, DeValue::Table(subtable)) => {
+                layer.record_section(&path, origin_at(offset));
+                read_table(layer, &path, subtable, origin_at);
             }
-            (Place::Section, _) => layer.problems.push(section_as_key(&path, &origin(at))),
-            (Place::Nowhere, _) => layer.problems.push(unknown(&path, &origin(at))),
+            (PathKind::Section, _) => layer
+                .problems
+                .push(section_as_key(&path, &origin_at(offset))),
+            (PathKind::Unknown, _) => layer.problems.push(unknown_path(&path, &origin_at(offset))),
         }
     }
 }
 
-/// The cookie itself, not the name of its file.
-fn holds_cookie(setting: &Setting) -> bool {
+/// Whether the setting holds the cluster cookie itself rather than a `file://` reference.
+fn is_inline_cookie(setting: &Setting) -> bool {
     setting
-        .text_of("node.cookie")
-        .is_some_and(|text| !is_reference(text))
+        .string_for("node.cookie")
+        .is_some_and(|text| !is_file_reference(text))
 }
 
-fn line_of(text: &str, at: usize) -> usize {
-    let before = text.as_bytes().iter().take(at);
+fn line_number(text: &str, offset: usize) -> usize {
+    let before = text.as_bytes().iter().take(offset);
     1 + before.filter(|byte| **byte == b'\n').count()
 }

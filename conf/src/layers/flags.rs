@@ -1,73 +1,78 @@
+//! The highest-precedence configuration layer: `--set key=value` flags.
+
 use toml::de::{DeTable, DeValue};
 
 use crate::origin::Origin;
 use crate::problem::Problem;
-use crate::schema::{self, Place, ValueType};
-use crate::setting::{Layer, lenient};
-use crate::unknown::{section_as_key, unknown};
+use crate::schema::{self, PathKind, ValueType};
+use crate::setting::{Layer, parse_lenient};
+use crate::unknown::{section_as_key, unknown_path};
 
-/// `--set key=value`, once for each flag.
-pub(crate) fn flags(sets: &[String]) -> Layer {
+/// Reads the `key=value` argument of each flag, in order.
+pub(crate) fn flags(overrides: &[String]) -> Layer {
     let mut layer = Layer::default();
-    for set in sets {
-        if let Err(problem) = read_flag(&mut layer, set) {
+    for argument in overrides {
+        if let Err(problem) = read_flag(&mut layer, argument) {
             layer.problems.push(problem);
         }
     }
     layer
 }
 
-fn read_flag(layer: &mut Layer, set: &str) -> Result<(), Problem> {
-    // No value in these messages: it may be the cookie.
-    let (key, text) = set.split_once('=').ok_or_else(|| {
-        let is_key = |one: &char| one.is_ascii_alphanumeric() || matches!(one, '_' | '.');
-        let start: String = set.chars().take_while(is_key).collect();
-        Problem::new(format!("--set {start}: the `=` is missing"))
-            .with_hint("write --set key=value, like --set node.name=core1@10.0.0.1")
+fn read_flag(layer: &mut Layer, argument: &str) -> Result<(), Problem> {
+    // These errors must not include the value, which may be a secret.
+    let (key, text) = argument.split_once('=').ok_or_else(|| {
+        let is_key_char =
+            |character: &char| character.is_ascii_alphanumeric() || matches!(character, '_' | '.');
+        let key_prefix: String = argument.chars().take_while(is_key_char).collect();
+        Problem::new(format!("--set {key_prefix}: the `=` is missing"))
+            .with_hint("use --set key=value, such as --set node.name=core1@10.0.0.1")
     })?;
     let key = key.trim();
     let origin = Origin::flag(key);
-    let path = key_parts(key).ok_or_else(|| {
-        Problem::new(format!("`{key}` is no key"))
-            .from(&origin)
-            .with_hint("write --set key=value, like --set node.name=core1@10.0.0.1")
+    let path = split_key(key).ok_or_else(|| {
+        Problem::new(format!("`{key}` is not a valid key"))
+            .with_origin(&origin)
+            .with_hint("use --set key=value, such as --set node.name=core1@10.0.0.1")
     })?;
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
-    match schema::place(&path) {
-        Place::Key(key) => layer.set(&path, key, &lenient(key.shape, text), 0, &|_| {
-            origin.clone()
-        }),
-        Place::Section => return Err(section_as_key(&path, &origin)),
-        Place::Nowhere => match path.split_last() {
+    match schema::lookup(&path) {
+        PathKind::Key(key) => {
+            layer.set(&path, key, &parse_lenient(key.value_type, text), 0, &|_| {
+                origin.clone()
+            });
+        }
+        PathKind::Section => return Err(section_as_key(&path, &origin)),
+        PathKind::Unknown => match path.split_last() {
             Some((entry, table)) if is_table(table) => {
-                let value = lenient(ValueType::Text, text);
+                let value = parse_lenient(ValueType::String, text);
                 layer.set_entry(&table.join("."), entry, &value, origin);
             }
-            _ => return Err(unknown(&path, &origin)),
+            _ => return Err(unknown_path(&path, &origin)),
         },
     }
     Ok(())
 }
 
 fn is_table(path: &[&str]) -> bool {
-    matches!(schema::place(path), Place::Key(key) if key.shape == ValueType::Table)
+    matches!(schema::lookup(path), PathKind::Key(key) if key.value_type == ValueType::Table)
 }
 
-/// The parts of `transport.dial."core2@127.0.0.1"`: TOML knows how keys are
-/// written, so it is asked with a line of it, one line only.
-fn key_parts(key: &str) -> Option<Vec<String>> {
+/// Splits a dotted key such as `transport.dial."core2@127.0.0.1"` using the TOML parser. Control
+/// characters are rejected so that the key cannot inject further TOML lines.
+fn split_key(key: &str) -> Option<Vec<String>> {
     if key.contains(char::is_control) {
         return None;
     }
     let line = format!("{key} = 0");
     let table = DeTable::parse(&line).ok()?;
     let mut parts = Vec::new();
-    let mut inside = table.get_ref();
+    let mut current = table.get_ref();
     loop {
-        let (name, value) = inside.iter().next()?;
+        let (name, value) = current.iter().next()?;
         parts.push(name.get_ref().clone().into_owned());
         match value.get_ref() {
-            DeValue::Table(table) => inside = table,
+            DeValue::Table(table) => current = table,
             _ => return Some(parts),
         }
     }

@@ -1,4 +1,5 @@
-//! `[cluster]` and how its nodes find each other. Also what is not in use has to be right.
+//! Reads the `[cluster]` section and its discovery subsections. The settings of every discovery
+//! strategy are validated, including those that are not selected.
 
 use std::fmt::Display;
 use std::net::Ipv4Addr;
@@ -10,8 +11,9 @@ use quorate_model::limits::MAX_CORES;
 use quorate_model::timing::TimingProfile;
 
 use super::Reader;
-use super::text::{
-    count, duration, file_path, said, socket_address, switch, unless_off, whole_seconds, word,
+use super::parsers::{
+    boolean, duration, file_path, integer_in, one_of, or_off, socket_address, to_problem,
+    whole_seconds,
 };
 use crate::config::{ClusterConfig, Isolation};
 use crate::core_address::CoreAddress;
@@ -23,24 +25,27 @@ use crate::human_duration::HumanDuration;
 use crate::problem::Problem;
 use crate::server_url::ServerUrl;
 
-const MAX_NAME_BYTES: usize = 253;
+const MAX_DOMAIN_NAME_BYTES: usize = 253;
 
 impl Reader<'_> {
     pub(super) fn cluster(&mut self) -> Option<ClusterConfig> {
-        let name = self.required("cluster.name", |text| ClusterName::new(text).map_err(said));
+        let name = self.required("cluster.name", |text| {
+            ClusterName::new(text).map_err(to_problem)
+        });
         let discovery = self.discovery();
-        let expect = self.optional("cluster.bootstrap_expect", count(1..=MAX_CORES as u16));
-        let autoclean = self.required("cluster.autoclean", unless_off(duration));
-        let autoclean_cores = self.required("cluster.autoclean_cores", unless_off(duration));
-        let isolation = word(Isolation::ALL, Isolation::as_str);
+        let bootstrap_expect =
+            self.optional("cluster.bootstrap_expect", integer_in(1..=MAX_CORES as u16));
+        let autoclean = self.required("cluster.autoclean", or_off(duration));
+        let autoclean_cores = self.required("cluster.autoclean_cores", or_off(duration));
+        let isolation = one_of(Isolation::ALL, Isolation::as_str);
         let isolation = self.required("cluster.isolation", isolation);
         let grace = self.required("cluster.isolation_grace", duration);
-        let timing = word(TimingProfile::ALL, TimingProfile::as_str);
+        let timing = one_of(TimingProfile::ALL, TimingProfile::as_str);
         let timing = self.required("cluster.timing", timing);
         Some(ClusterConfig {
             name: name?,
             discovery: discovery?,
-            bootstrap_expect: expect?,
+            bootstrap_expect: bootstrap_expect?,
             autoclean: autoclean?,
             autoclean_cores: autoclean_cores?,
             isolation: isolation?,
@@ -50,9 +55,9 @@ impl Reader<'_> {
     }
 
     fn discovery(&mut self) -> Option<Discovery> {
-        let strategy = word(DiscoveryStrategy::ALL, DiscoveryStrategy::as_str);
+        let strategy = one_of(DiscoveryStrategy::ALL, DiscoveryStrategy::as_str);
         let strategy = self.required("cluster.discovery_strategy", strategy);
-        let seeds = self.items("cluster.static.seeds", "the core", CoreAddress::from_str);
+        let seeds = self.list("cluster.static.seeds", "seed", CoreAddress::from_str);
         let dns = self.dns(strategy);
         let mcast = self.mcast();
         let etcd = self.etcd();
@@ -69,18 +74,18 @@ impl Reader<'_> {
     }
 
     fn dns(&mut self, strategy: Option<DiscoveryStrategy>) -> Option<DnsConfig> {
-        let name = self.optional("cluster.dns.name", domain_name);
-        let record_type = word(DnsRecord::ALL, DnsRecord::as_str);
+        let name = self.optional("cluster.dns.name", parse_domain_name);
+        let record_type = one_of(DnsRecord::ALL, DnsRecord::as_str);
         let record_type = self.required("cluster.dns.record_type", record_type);
-        let port = self.required("cluster.dns.port", count(1..=u16::MAX));
-        let address =
-            |text: &str| socket_address(text).map_err(|problem| problem.what().to_owned());
-        let servers = self.items("cluster.dns.servers", "the name server", address);
+        let port = self.required("cluster.dns.port", integer_in(1..=u16::MAX));
+        let parse_server =
+            |text: &str| socket_address(text).map_err(|problem| problem.message().to_owned());
+        let servers = self.list("cluster.dns.servers", "name server", parse_server);
         let name = name?;
         if name.is_none() && strategy == Some(DiscoveryStrategy::Dns) {
-            let problem = Problem::new("`dns` needs a name to look up")
-                .about("cluster.dns.name")
-                .with_hint("set it to what stands for your cores, like cores.example.com");
+            let problem = Problem::new("the `dns` strategy requires a name to resolve")
+                .for_key("cluster.dns.name")
+                .with_hint("set it to the DNS name of your cores, such as cores.example.com");
             self.problems.push(problem);
             return None;
         }
@@ -93,28 +98,28 @@ impl Reader<'_> {
     }
 
     fn mcast(&mut self) -> Option<McastConfig> {
-        let group = self.required("cluster.mcast.addr", multicast_group);
-        let port = |text: &str| {
-            let port = count(1..=u16::MAX)(text);
-            port.map_err(|problem| problem.what().to_owned())
+        let group = self.required("cluster.mcast.addr", parse_multicast_group);
+        let parse_port = |text: &str| {
+            let port = integer_in(1..=u16::MAX)(text);
+            port.map_err(|problem| problem.message().to_owned())
         };
-        let ports = self.items("cluster.mcast.ports", "the port", port);
-        let interface = self.required("cluster.mcast.iface", own_address);
-        let ttl = self.required("cluster.mcast.ttl", count(0..=u8::MAX));
-        let loops = self.required("cluster.mcast.loop", switch);
+        let ports = self.list("cluster.mcast.ports", "port", parse_port);
+        let interface = self.required("cluster.mcast.iface", parse_interface);
+        let ttl = self.required("cluster.mcast.ttl", integer_in(0..=u8::MAX));
+        let loopback = self.required("cluster.mcast.loop", boolean);
         Some(McastConfig {
             group: group?,
             ports: ports?,
             interface: interface?,
             ttl: ttl?,
-            loops: loops?,
+            loopback: loopback?,
         })
     }
 
     fn etcd(&mut self) -> Option<EtcdConfig> {
-        let servers = self.items("cluster.etcd.server", "the server", ServerUrl::from_str);
-        let prefix = self.required("cluster.etcd.prefix", key_prefix);
-        let node_ttl = self.required("cluster.etcd.node_ttl", lease_time);
+        let servers = self.list("cluster.etcd.server", "server", ServerUrl::from_str);
+        let prefix = self.required("cluster.etcd.prefix", parse_etcd_prefix);
+        let node_ttl = self.required("cluster.etcd.node_ttl", parse_lease_ttl);
         let user = self.optional("cluster.etcd.user", |text| Ok(text.to_owned()));
         let password = self.secret("cluster.etcd.password", "password");
         let ca = self.optional("cluster.etcd.ca", file_path);
@@ -134,18 +139,18 @@ impl Reader<'_> {
 
     fn k8s(&mut self) -> Option<K8sConfig> {
         let apiserver = self.required("cluster.k8s.apiserver", |text| {
-            text.parse::<ServerUrl>().map_err(said)
+            text.parse::<ServerUrl>().map_err(to_problem)
         });
-        let service_name = self.required("cluster.k8s.service_name", object_name);
-        let namespace = self.required("cluster.k8s.namespace", object_name);
-        let address_type = word(PodAddress::ALL, PodAddress::as_str);
+        let service_name = self.required("cluster.k8s.service_name", parse_k8s_name);
+        let namespace = self.required("cluster.k8s.namespace", parse_k8s_name);
+        let address_type = one_of(PodAddress::ALL, PodAddress::as_str);
         let address_type = self.required("cluster.k8s.address_type", address_type);
-        let suffix = self.optional("cluster.k8s.suffix", domain_name);
+        let suffix = self.optional("cluster.k8s.suffix", parse_domain_name);
         let ca = self.required("cluster.k8s.ca", file_path);
         let token = self.required("cluster.k8s.token", file_path);
         let address_type = address_type?;
-        // As Kubernetes has them, unless its domain is another one.
-        let usual = || match address_type {
+        // The suffixes of a Kubernetes cluster with the default domain, `cluster.local`.
+        let default_suffix = || match address_type {
             PodAddress::Hostname => "svc.cluster.local".to_owned(),
             PodAddress::Ip | PodAddress::Dns => "pod.cluster.local".to_owned(),
         };
@@ -154,97 +159,100 @@ impl Reader<'_> {
             service_name: service_name?,
             namespace: namespace?,
             address_type,
-            suffix: suffix?.unwrap_or_else(usual),
+            suffix: suffix?.unwrap_or_else(default_suffix),
             ca: ca?,
             token: token?,
         })
     }
 
-    /// Goes on after one that is wrong.
-    fn items<T, E: Display>(
+    /// Parses a list, reporting every invalid item. `label` names an item in error messages. An
+    /// unset key gives an empty list.
+    fn list<T, E: Display>(
         &mut self,
         key: &str,
-        what: &str,
+        label: &str,
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Option<Vec<T>> {
-        let Some((words, origin)) = self.merged.list(key) else {
+        let Some((values, origin)) = self.merged.get_list(key) else {
             return Some(Vec::new());
         };
-        let before = self.problems.len();
+        let problem_count = self.problems.len();
         let mut items = Vec::new();
-        for word in words {
-            match parse(&word) {
+        for value in values {
+            match parse(&value) {
                 Ok(item) => items.push(item),
                 Err(error) => {
-                    // Somebody may have written a password there.
-                    let place = word
+                    // Strip any `user:password@` from a URL before quoting it in the error.
+                    let user_and_host = value
                         .split_once("://")
-                        .and_then(|(_, it)| it.split_once('@'));
-                    let word = place.map_or(word.as_str(), |(_, place)| place);
-                    let problem = Problem::new(format!("{what} `{word}`: {error}"));
-                    self.problems.push(problem.about(key).from(&origin));
+                        .and_then(|(_, rest)| rest.split_once('@'));
+                    let value = user_and_host.map_or(value.as_str(), |(_, host)| host);
+                    let problem = Problem::new(format!("{label} `{value}`: {error}"));
+                    self.problems
+                        .push(problem.for_key(key).with_origin(&origin));
                 }
             }
         }
-        (self.problems.len() == before).then_some(items)
+        (self.problems.len() == problem_count).then_some(items)
     }
 }
 
-/// Also one with underscores, as the names of services have.
-fn domain_name(text: &str) -> Result<String, Problem> {
+/// Underscores are allowed because SRV names contain them.
+fn parse_domain_name(text: &str) -> Result<String, Problem> {
     let name = text.strip_suffix('.').unwrap_or(text);
-    let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    let is_part = |part: &str| (1..=63).contains(&part.len()) && part.bytes().all(is_letter);
-    if name.len() <= MAX_NAME_BYTES && name.split('.').all(is_part) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(is_allowed);
+    if name.len() <= MAX_DOMAIN_NAME_BYTES && name.split('.').all(is_label) {
         return Ok(text.to_owned());
     }
-    Err(Problem::new(format!("`{text}` is no domain name"))
-        .with_hint("write a name like cores.example.com, without a port"))
+    Err(Problem::new(format!("`{text}` is not a valid domain name"))
+        .with_hint("use a name such as cores.example.com, without a port"))
 }
 
-/// Of an object in Kubernetes; it becomes a part of a path.
-fn object_name(text: &str) -> Result<String, Problem> {
-    let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if (1..=63).contains(&text.len()) && text.bytes().all(is_letter) {
+/// Validates the name of a Kubernetes object, which is later inserted into URL paths.
+fn parse_k8s_name(text: &str) -> Result<String, Problem> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    if (1..=63).contains(&text.len()) && text.bytes().all(is_allowed) {
         return Ok(text.to_owned());
     }
     Err(Problem::new(format!(
-        "`{text}` is no name in Kubernetes: it has 1 to 63 small letters, digits and `-`"
+        "`{text}` is not a valid Kubernetes name: use 1 to 63 lower-case letters, digits and `-`"
     )))
 }
 
-fn key_prefix(text: &str) -> Result<String, Problem> {
+fn parse_etcd_prefix(text: &str) -> Result<String, Problem> {
     let prefix = text.trim_end_matches('/');
+    // Apart from `/`, a prefix allows the same characters as a node name.
     if !prefix.is_empty() && NodeName::new(format!("{}@h", prefix.replace('/', "."))).is_ok() {
         return Ok(prefix.to_owned());
     }
     Err(Problem::new(format!(
-        "`{text}` is no prefix: it has letters, digits, `/`, `_`, `-` and `.`"
+        "`{text}` is not a valid prefix: use letters, digits, `/`, `_`, `-` and `.`"
     )))
 }
 
-fn lease_time(text: &str) -> Result<HumanDuration, Problem> {
-    let time = whole_seconds(text)?;
-    if time.get().as_secs() >= 5 {
-        return Ok(time);
+fn parse_lease_ttl(text: &str) -> Result<HumanDuration, Problem> {
+    let ttl = whole_seconds(text)?;
+    if ttl.get().as_secs() >= 5 {
+        return Ok(ttl);
     }
     Err(Problem::new(format!(
-        "{time} is shorter than 5s; a core that is busy would be taken for gone"
+        "{ttl} is less than 5s; the registration of a busy core could expire"
     )))
 }
 
-fn own_address(text: &str) -> Result<Ipv4Addr, Problem> {
+fn parse_interface(text: &str) -> Result<Ipv4Addr, Problem> {
     let address = text.parse();
     address.map_err(|_| {
-        Problem::new(format!("`{text}` is no IPv4 address"))
-            .with_hint("write that of this machine on the network to use, or 0.0.0.0")
+        Problem::new(format!("`{text}` is not an IPv4 address"))
+            .with_hint("use the address of a local interface, or 0.0.0.0")
     })
 }
 
-fn multicast_group(text: &str) -> Result<Ipv4Addr, Problem> {
+fn parse_multicast_group(text: &str) -> Result<Ipv4Addr, Problem> {
     let group = text.parse().ok().filter(Ipv4Addr::is_multicast);
     group.ok_or_else(|| {
-        Problem::new(format!("`{text}` is no multicast group of IPv4"))
-            .with_hint("groups go from 224.0.0.0 to 239.255.255.255; 239.192.0.1 is a good one")
+        Problem::new(format!("`{text}` is not an IPv4 multicast address"))
+            .with_hint("use an address from 224.0.0.0 to 239.255.255.255, such as 239.192.0.1")
     })
 }

@@ -1,11 +1,14 @@
+//! Reads the `[listeners.KIND.NAME]` sections, which configure the MQTT listeners.
+
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use quorate_model::cluster::member::Roles;
 
 use super::Reader;
-use super::text::{
-    count, duration, file_path, size, socket_address, switch, unknown_value, unless_off, word,
+use super::parsers::{
+    boolean, duration, file_path, integer_in, one_of, or_off, size_in, socket_address,
+    unknown_value,
 };
 use crate::byte_size::ByteSize;
 use crate::listener_config::{ListenerConfig, ListenerTransport, WebSocketConfig};
@@ -15,54 +18,55 @@ use crate::listeners_config::ListenersConfig;
 use crate::mqtt_config::MqttConfig;
 use crate::problem::Problem;
 
-/// Of a WebSocket message, above the largest packet: clients send small
-/// packets together.
-const MESSAGE_HEAD_ROOM: u64 = 64 << 10;
-const MAX_MESSAGE_SIZE: u64 = 1 << 30;
-/// Bytes in a second.
-const MAX_RATE: u64 = 1 << 40;
+/// How far the default WebSocket message limit exceeds the maximum packet size. Clients may batch
+/// several packets into one message.
+const WEBSOCKET_HEADROOM_BYTES: u64 = 64 << 10;
+const MAX_WEBSOCKET_MESSAGE_BYTES: u64 = 1 << 30;
+const MAX_BYTES_PER_SECOND: u64 = 1 << 40;
 
-/// The keys of one listener.
-struct Keys(String);
+/// The path of one listener's section, such as `listeners.tcp.default`.
+struct SectionPath(String);
 
-impl Keys {
+impl SectionPath {
     fn key(&self, name: &str) -> String {
         format!("{}.{name}", self.0)
     }
 }
 
 impl Reader<'_> {
-    /// A node that serves no clients has those alone that were asked for,
-    /// which the checks refuse.
+    /// Reads all listeners. On a core-only node the built-in default listener is skipped; listeners
+    /// that the user configured are still read, so that validation can reject them.
     pub(super) fn listeners(
         &mut self,
         roles: Option<Roles>,
         mqtt: Option<&MqttConfig>,
     ) -> Option<ListenersConfig> {
         let mut listeners = ListenersConfig::default();
-        let mut is_whole = true;
+        let mut is_valid = true;
         for id in self.listener_ids() {
-            let keys = Keys(id.section());
-            let is_wanted = self.merged.origins().has(&id.section());
-            if roles == Some(Roles::Core) && !is_wanted {
+            let section = SectionPath(id.section());
+            let is_explicit = self.merged.origins().contains(&id.section());
+            if roles == Some(Roles::Core) && !is_explicit {
                 continue;
             }
-            match self.required(&keys.key("enabled"), switch) {
-                Some(true) => match self.listener(id, &keys, mqtt) {
+            match self.required(&section.key("enabled"), boolean) {
+                Some(true) => match self.listener(id, &section, mqtt) {
                     Some(listener) => listeners.enabled.push(listener),
-                    None => is_whole = false,
+                    None => is_valid = false,
                 },
                 Some(false) => listeners.disabled.push(id),
-                None => is_whole = false,
+                None => is_valid = false,
             }
         }
-        is_whole.then_some(listeners)
+        is_valid.then_some(listeners)
     }
 
     fn listener_ids(&self) -> Vec<ListenerId> {
         let mut ids = Vec::new();
         for kind in ListenerKind::ALL {
-            let names = self.merged.names(&format!("listeners.{}", kind.as_str()));
+            let names = self
+                .merged
+                .subsection_names(&format!("listeners.{}", kind.as_str()));
             let names = names.iter().filter_map(|name| ListenerName::new(name).ok());
             ids.extend(names.map(|name| ListenerId { kind, name }));
         }
@@ -72,19 +76,22 @@ impl Reader<'_> {
     fn listener(
         &mut self,
         id: ListenerId,
-        keys: &Keys,
+        section: &SectionPath,
         mqtt: Option<&MqttConfig>,
     ) -> Option<ListenerConfig> {
-        let any = NonZeroU32::MIN..=NonZeroU32::MAX;
-        let rate = || unless_off(count(any.clone()));
-        let bind = self.required(&keys.key("bind"), socket_address);
-        let max_connections = self.required(&keys.key("max_connections"), count(any.clone()));
-        let connect_rate = self.required(&keys.key("max_connect_rate"), rate());
-        let timeout = self.required(&keys.key("first_packet_timeout"), duration);
-        let bytes_rate = unless_off(size(1..=MAX_RATE));
-        let bytes_rate = self.required(&keys.key("max_bytes_rate"), bytes_rate);
-        let messages_rate = self.required(&keys.key("max_messages_rate"), rate());
-        let carrier = self.carrier(id.kind, keys, mqtt);
+        let positive = NonZeroU32::MIN..=NonZeroU32::MAX;
+        let rate = || or_off(integer_in(positive.clone()));
+        let bind = self.required(&section.key("bind"), socket_address);
+        let max_connections = self.required(
+            &section.key("max_connections"),
+            integer_in(positive.clone()),
+        );
+        let connect_rate = self.required(&section.key("max_connect_rate"), rate());
+        let timeout = self.required(&section.key("first_packet_timeout"), duration);
+        let bytes_rate = or_off(size_in(1..=MAX_BYTES_PER_SECOND));
+        let bytes_rate = self.required(&section.key("max_bytes_rate"), bytes_rate);
+        let messages_rate = self.required(&section.key("max_messages_rate"), rate());
+        let transport = self.listener_transport(id.kind, section, mqtt);
         Some(ListenerConfig {
             id,
             bind: bind?,
@@ -93,50 +100,60 @@ impl Reader<'_> {
             first_packet_timeout: timeout?,
             max_bytes_rate: bytes_rate?,
             max_messages_rate: messages_rate?,
-            carrier: carrier?,
+            transport: transport?,
         })
     }
 
-    fn carrier(
+    fn listener_transport(
         &mut self,
         kind: ListenerKind,
-        keys: &Keys,
+        section: &SectionPath,
         mqtt: Option<&MqttConfig>,
     ) -> Option<ListenerTransport> {
         if kind == ListenerKind::Quic {
-            let tls = self.listener_tls(keys, Some(TlsVersion::V1_3))?;
+            let tls = self.listener_tls(section, Some(TlsVersion::V1_3))?;
             return Some(ListenerTransport::Quic { tls });
         }
-        let proxy_protocol = self.required(&keys.key("proxy_protocol"), switch);
-        let tls = kind.has_tls().then(|| self.listener_tls(keys, None));
-        let websocket = kind.has_websocket().then(|| self.websocket(keys, mqtt));
+        let proxy_protocol = self.required(&section.key("proxy_protocol"), boolean);
+        let tls = kind.has_tls().then(|| self.listener_tls(section, None));
+        let websocket = kind.has_websocket().then(|| self.websocket(section, mqtt));
         Some(ListenerTransport::Stream {
             proxy_protocol: proxy_protocol?,
-            tls: all_or_none(tls)?,
-            websocket: all_or_none(websocket)?,
+            tls: transpose(tls)?,
+            websocket: transpose(websocket)?,
         })
     }
 
-    fn websocket(&mut self, keys: &Keys, mqtt: Option<&MqttConfig>) -> Option<WebSocketConfig> {
-        let path = self.required(&keys.key("path"), url_path);
-        let size = size(1..=MAX_MESSAGE_SIZE);
-        let max_message_size = self.optional(&keys.key("max_message_size"), size)?;
-        let packet = mqtt?.max_packet_size;
+    fn websocket(
+        &mut self,
+        section: &SectionPath,
+        mqtt: Option<&MqttConfig>,
+    ) -> Option<WebSocketConfig> {
+        let path = self.required(&section.key("path"), parse_url_path);
+        let size = size_in(1..=MAX_WEBSOCKET_MESSAGE_BYTES);
+        let max_message_size = self.optional(&section.key("max_message_size"), size)?;
+        let packet_size = mqtt?.max_packet_size;
         Some(WebSocketConfig {
             path: path?,
-            max_message_size: max_message_size
-                .unwrap_or(ByteSize::of(packet.bytes() + MESSAGE_HEAD_ROOM)),
+            max_message_size: max_message_size.unwrap_or(ByteSize::new(
+                packet_size.bytes() + WEBSOCKET_HEADROOM_BYTES,
+            )),
         })
     }
 
-    fn listener_tls(&mut self, keys: &Keys, only: Option<TlsVersion>) -> Option<ListenerTls> {
-        let cert = self.certificate_file(keys, "cert");
-        let key = self.certificate_file(keys, "key");
-        let min_version = only.or_else(|| {
-            let version = word(TlsVersion::ALL, TlsVersion::as_str);
-            self.required(&keys.key("min_tls_version"), version)
+    /// `fixed_version` replaces the `min_tls_version` key for QUIC, which always uses TLS 1.3.
+    fn listener_tls(
+        &mut self,
+        section: &SectionPath,
+        fixed_version: Option<TlsVersion>,
+    ) -> Option<ListenerTls> {
+        let cert = self.certificate_file(section, "cert");
+        let key = self.certificate_file(section, "key");
+        let min_version = fixed_version.or_else(|| {
+            let version = one_of(TlsVersion::ALL, TlsVersion::as_str);
+            self.required(&section.key("min_tls_version"), version)
         });
-        let client_certificates = self.client_certificates(keys);
+        let client_certificates = self.client_certificates(section);
         Some(ListenerTls {
             cert: cert?,
             key: key?,
@@ -145,40 +162,40 @@ impl Reader<'_> {
         })
     }
 
-    fn certificate_file(&mut self, keys: &Keys, name: &str) -> Option<PathBuf> {
-        let path = self.optional(&keys.key(name), file_path)?;
+    fn certificate_file(&mut self, section: &SectionPath, name: &str) -> Option<PathBuf> {
+        let path = self.optional(&section.key(name), file_path)?;
         if path.is_none() {
-            let origin = self.merged.origins().of(&keys.0);
+            let origin = self.merged.origins().get(&section.0);
             let problem = Problem::new(format!("`{name}` is missing"))
-                .about(&keys.0)
-                .from(origin)
-                .with_hint(format!("set {} to a PEM file", keys.key(name)));
+                .for_key(&section.0)
+                .with_origin(origin)
+                .with_hint(format!("set {} to a PEM file", section.key(name)));
             self.problems.push(problem);
         }
         path
     }
 
-    /// Without a word on it, clients are asked if there is something to check
-    /// their certificates with.
-    fn client_certificates(&mut self, keys: &Keys) -> Option<ClientCertificates> {
-        let ca = self.optional(&keys.key("client_ca"), file_path);
-        let verify = self.optional(&keys.key("verify"), |text| {
-            let known = ClientCertificates::WORDS.into_iter();
-            let found = known.clone().find(|one| *one == text);
-            found.ok_or_else(|| unknown_value(text, &ClientCertificates::WORDS))
+    /// Reads `client_ca` and `verify`. If `verify` is unset, client certificates are required
+    /// exactly when `client_ca` is set.
+    fn client_certificates(&mut self, section: &SectionPath) -> Option<ClientCertificates> {
+        let ca = self.optional(&section.key("client_ca"), file_path);
+        let verify = self.optional(&section.key("verify"), |text| {
+            let known = ClientCertificates::NAMES.into_iter();
+            let matched = known.clone().find(|name| *name == text);
+            matched.ok_or_else(|| unknown_value(text, &ClientCertificates::NAMES))
         });
         match (ca?, verify?) {
             (Some(ca), None | Some("required")) => Some(ClientCertificates::Required { ca }),
             (Some(ca), Some("optional")) => Some(ClientCertificates::Optional { ca }),
-            (_, Some("none")) | (None, None) => Some(ClientCertificates::NotAsked),
+            (_, Some("none")) | (None, None) => Some(ClientCertificates::NotRequested),
             (_, Some(verify)) => {
-                let key = keys.key("verify");
-                let problem = Problem::new(format!("`{verify}` needs client_ca as well"))
-                    .about(&key)
-                    .from(self.merged.origins().of(&key))
+                let key = section.key("verify");
+                let problem = Problem::new(format!("`{verify}` also requires client_ca"))
+                    .for_key(&key)
+                    .with_origin(self.merged.origins().get(&key))
                     .with_hint(format!(
-                        "set {} to the PEM file of who signs clients' certificates",
-                        keys.key("client_ca")
+                        "set {} to the PEM file of the CA that signs client certificates",
+                        section.key("client_ca")
                     ));
                 self.problems.push(problem);
                 None
@@ -187,19 +204,20 @@ impl Reader<'_> {
     }
 }
 
-/// What was not asked for is not missing.
-fn all_or_none<T>(asked: Option<Option<T>>) -> Option<Option<T>> {
-    match asked {
-        Some(found) => found.map(Some),
+/// Converts "applies to this listener kind" (outer) and "is valid" (inner) to the reader's
+/// convention: `None` if invalid, `Some(None)` if not applicable.
+fn transpose<T>(setting: Option<Option<T>>) -> Option<Option<T>> {
+    match setting {
+        Some(parsed) => parsed.map(Some),
         None => Some(None),
     }
 }
 
-fn url_path(text: &str) -> Result<String, Problem> {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'?' | b'#');
-    if text.starts_with('/') && text.bytes().all(is_plain) {
+fn parse_url_path(text: &str) -> Result<String, Problem> {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'?' | b'#');
+    if text.starts_with('/') && text.bytes().all(is_allowed) {
         return Ok(text.to_owned());
     }
-    Err(Problem::new(format!("`{text}` is no path of a URL"))
-        .with_hint("write it like /mqtt, without `?` and `#`"))
+    Err(Problem::new(format!("`{text}` is not a valid URL path"))
+        .with_hint("use a path such as /mqtt, without `?` or `#`"))
 }

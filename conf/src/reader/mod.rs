@@ -1,19 +1,23 @@
-//! Each value into its type, and all of them into a [`Config`].
+//! Parses the merged, untyped values into a [`Config`].
+//!
+//! This file reads the smaller sections. `cluster`, `listeners` and `mqtt` read the sections of
+//! those names, and `parsers` holds the parsers for single values.
 
 mod cluster;
 mod listeners;
 mod mqtt;
-mod text;
+mod parsers;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::str::FromStr;
 
+use parsers::{
+    boolean, duration, file_path, integer_in, one_of, or_off, size_in, socket_address, to_problem,
+    unknown_value,
+};
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
-use text::{
-    count, duration, file_path, said, size, socket_address, switch, unknown_value, unless_off, word,
-};
 
 use crate::config::{
     AdminConfig, AuthConfig, BrokerConfig, Config, LogConfig, LogFormat, NodeConfig,
@@ -22,28 +26,28 @@ use crate::config::{
 use crate::cookie::read_secret;
 use crate::host_port::HostPort;
 use crate::log_filter::LogFilter;
-use crate::merged::Merged;
+use crate::merged::MergedLayers;
 use crate::pki::Pki;
 use crate::problem::Problem;
 use crate::secret::Secret;
 use crate::setting::entry_path;
 
-/// Goes on after a bad value, so that all of them are told at once. A section
-/// with a bad value is `None`; its problem stands in the list.
+/// Continues after an invalid value so that all problems are reported together. Its methods return
+/// `None` for an invalid value or section after recording the reason in `problems`.
 pub(crate) struct Reader<'a> {
-    merged: &'a Merged,
+    merged: &'a MergedLayers,
     pub(crate) problems: Vec<Problem>,
     pub(crate) warnings: Vec<Problem>,
 }
 
-/// Some entries of the largest messages, in each shard.
+/// Leaves room for a few entries of the largest message size in each shard of the message log.
 const MIN_LOG_BYTES: u64 = 64_000_000;
 
 const AUTO_THREADS: &str = "auto";
 const MAX_THREADS: u16 = 64;
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(merged: &'a Merged) -> Self {
+    pub(crate) fn new(merged: &'a MergedLayers) -> Self {
         Self {
             merged,
             problems: Vec::new(),
@@ -60,10 +64,10 @@ impl<'a> Reader<'a> {
         let mqtt = self.mqtt();
         let roles = node.as_ref().map(|node| node.roles);
         let listeners = self.listeners(roles, mqtt.as_ref());
-        let wait = self.required("subscribe.visibility_wait", duration);
+        let visibility_wait = self.required("subscribe.visibility_wait", duration);
         let sessions = self.sessions();
         let auth = self.auth();
-        let bind = self.required("admin.bind", socket_address);
+        let admin_bind = self.required("admin.bind", socket_address);
         let log = self.log();
         Some(Config {
             node: node?,
@@ -73,17 +77,17 @@ impl<'a> Reader<'a> {
             listeners: listeners?,
             mqtt: mqtt?,
             subscribe: SubscribeConfig {
-                visibility_wait: wait?,
+                visibility_wait: visibility_wait?,
             },
             sessions: sessions?,
             auth: auth?,
-            admin: AdminConfig { bind: bind? },
+            admin: AdminConfig { bind: admin_bind? },
             log: log?,
         })
     }
 
     fn node(&mut self) -> Option<NodeConfig> {
-        let name = self.required("node.name", node_name);
+        let name = self.required("node.name", parse_node_name);
         let roles = self.roles();
         let data_dir = self.required("node.data_dir", file_path);
         let cookie = self.secret("node.cookie", "cookie");
@@ -98,15 +102,17 @@ impl<'a> Reader<'a> {
     }
 
     fn sessions(&mut self) -> Option<SessionsConfig> {
-        let max_log_bytes = size(MIN_LOG_BYTES..=u64::MAX);
+        let max_log_bytes = size_in(MIN_LOG_BYTES..=u64::MAX);
         let max_log_bytes = self.required("sessions.max_log_bytes", max_log_bytes);
-        let max_message_age = self.required("sessions.max_message_age", unless_off(duration));
-        let any = 1..=u32::MAX;
-        let max_backlog_messages =
-            self.required("sessions.max_backlog_messages", unless_off(count(any)));
-        let max_backlog_bytes = unless_off(size(1..=u64::MAX));
+        let max_message_age = self.required("sessions.max_message_age", or_off(duration));
+        let positive = 1..=u32::MAX;
+        let max_backlog_messages = self.required(
+            "sessions.max_backlog_messages",
+            or_off(integer_in(positive)),
+        );
+        let max_backlog_bytes = or_off(size_in(1..=u64::MAX));
         let max_backlog_bytes = self.required("sessions.max_backlog_bytes", max_backlog_bytes);
-        let min_free_disk = self.required("sessions.min_free_disk", size(0..=u64::MAX));
+        let min_free_disk = self.required("sessions.min_free_disk", size_in(0..=u64::MAX));
         Some(SessionsConfig {
             max_log_bytes: max_log_bytes?,
             max_message_age: max_message_age?,
@@ -116,8 +122,9 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn secret(&mut self, key: &str, what: &str) -> Option<Option<Secret>> {
-        let secret = self.optional(key, |text| read_secret(what, text));
+    /// Reads an optional secret, given inline or as a file. `label` names it in error messages.
+    fn secret(&mut self, key: &str, label: &str) -> Option<Option<Secret>> {
+        let secret = self.optional(key, |text| read_secret(label, text));
         secret.map(|secret| {
             secret.map(|(secret, warning)| {
                 self.warnings.extend(warning);
@@ -128,11 +135,12 @@ impl<'a> Reader<'a> {
 
     fn roles(&mut self) -> Option<Roles> {
         let key = "node.roles";
-        let (words, origin) = self.merged.list(key)?;
-        match roles(&words) {
+        let (names, origin) = self.merged.get_list(key)?;
+        match parse_roles(&names) {
             Ok(roles) => Some(roles),
             Err(problem) => {
-                self.problems.push(problem.about(key).from(&origin));
+                self.problems
+                    .push(problem.for_key(key).with_origin(&origin));
                 None
             }
         }
@@ -140,13 +148,13 @@ impl<'a> Reader<'a> {
 
     fn transport(&mut self, name: Option<&NodeName>) -> Option<TransportConfig> {
         let bind = self.required("transport.bind", socket_address);
-        let advertise = self.optional("transport.advertise", host_port);
+        let advertise = self.optional("transport.advertise", parse_host_port);
         let pki = self.pki();
         let dial = self.dial();
         let bind = bind?;
         let advertise = match advertise? {
             Some(advertise) => advertise,
-            None => HostPort::of_node(name?, bind.port()),
+            None => HostPort::for_node(name?, bind.port()),
         };
         Some(TransportConfig {
             bind,
@@ -156,22 +164,28 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Of no use in part. A part is refused, and the rest is still checked.
+    /// Reads the transport's CA, certificate and key, which must be set together. A partial set is
+    /// recorded as a problem but read as unset, so that the other checks still run.
     fn pki(&mut self) -> Option<Option<Pki>> {
         let keys = ["transport.ca", "transport.cert", "transport.key"];
         let [ca, cert, key] = keys.map(|key| self.optional(key, file_path));
         let (ca, cert, key) = (ca?, cert?, key?);
-        let given = [&ca, &cert, &key].map(Option::is_some);
-        let (missing, set): (Vec<_>, Vec<_>) =
-            keys.into_iter().zip(given).partition(|(_, given)| !given);
-        if let (Some((first, _)), false) = (set.first(), missing.is_empty()) {
+        let is_set = [&ca, &cert, &key].map(Option::is_some);
+        let (missing, present): (Vec<_>, Vec<_>) = keys
+            .into_iter()
+            .zip(is_set)
+            .partition(|(_, is_set)| !is_set);
+        if let (Some((first, _)), false) = (present.first(), missing.is_empty()) {
             let missing: Vec<&str> = missing.into_iter().map(|(key, _)| key).collect();
-            let origin = self.merged.text(first).map(|(_, origin)| origin);
-            let problem = Problem::new(format!("needs {} as well", missing.join(" and ")))
-                .about(first)
-                .with_hint("set ca, cert and key, or none of them for the cluster's own");
+            let origin = self.merged.get_string(first).map(|(_, origin)| origin);
+            let problem = Problem::new(format!("also requires {}", missing.join(" and ")))
+                .for_key(first)
+                .with_hint(
+                    "set all of ca, cert and key, or none of them to use the cluster's built-in \
+                     CA",
+                );
             self.problems.push(match origin {
-                Some(origin) => problem.from(&origin),
+                Some(origin) => problem.with_origin(&origin),
                 None => problem,
             });
         }
@@ -183,29 +197,31 @@ impl<'a> Reader<'a> {
 
     fn dial(&mut self) -> Option<BTreeMap<NodeName, HostPort>> {
         let mut dial = BTreeMap::new();
-        let before = self.problems.len();
-        for (entry, (text, origin)) in self.merged.table("transport.dial") {
-            let target = node_name(&entry).and_then(|name| Ok((name, host_port(&text)?)));
+        let problem_count = self.problems.len();
+        for (entry, (text, origin)) in self.merged.get_table("transport.dial") {
+            let target =
+                parse_node_name(&entry).and_then(|name| Ok((name, parse_host_port(&text)?)));
             match target {
                 Ok((name, target)) => {
                     dial.insert(name, target);
                 }
                 Err(problem) => {
                     let path = entry_path("transport.dial", &entry);
-                    self.problems.push(problem.about(&path).from(&origin));
+                    self.problems
+                        .push(problem.for_key(&path).with_origin(&origin));
                 }
             }
         }
-        (self.problems.len() == before).then_some(dial)
+        (self.problems.len() == problem_count).then_some(dial)
     }
 
     fn broker(&mut self) -> Option<BrokerConfig> {
-        let threads = self.required("broker.threads", threads)?;
+        let threads = self.required("broker.threads", parse_threads)?;
         Some(BrokerConfig { threads })
     }
 
     fn auth(&mut self) -> Option<AuthConfig> {
-        let allow_anonymous = self.required("auth.allow_anonymous", switch);
+        let allow_anonymous = self.required("auth.allow_anonymous", boolean);
         let scram_users = self.optional("auth.scram_users", file_path);
         Some(AuthConfig {
             allow_anonymous: allow_anonymous?,
@@ -215,11 +231,11 @@ impl<'a> Reader<'a> {
 
     fn log(&mut self) -> Option<LogConfig> {
         let level = self.required("log.level", |text| {
-            LogFilter::new(text).map_err(|error| said(&error).with_hint(error.hint()))
+            LogFilter::new(text).map_err(|error| to_problem(&error).with_hint(error.hint()))
         });
         let format = self.required(
             "log.format",
-            word([LogFormat::Text, LogFormat::Json], LogFormat::as_str),
+            one_of([LogFormat::Text, LogFormat::Json], LogFormat::as_str),
         );
         Some(LogConfig {
             level: level?,
@@ -227,24 +243,26 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// `None` if it is wrong, `Some(None)` if it is not set.
+    /// Returns `None` if the value is invalid, and `Some(None)` if the key is unset.
     fn optional<T>(
         &mut self,
         key: &str,
         parse: impl FnOnce(&str) -> Result<T, Problem>,
     ) -> Option<Option<T>> {
-        let Some((text, origin)) = self.merged.text(key) else {
+        let Some((text, origin)) = self.merged.get_string(key) else {
             return Some(None);
         };
         match parse(&text) {
             Ok(value) => Some(Some(value)),
             Err(problem) => {
-                self.problems.push(problem.about(key).from(&origin));
+                self.problems
+                    .push(problem.for_key(key).with_origin(&origin));
                 None
             }
         }
     }
 
+    /// Reads a key that has a default in the schema. Returns `None` if the value is invalid.
     fn required<T>(
         &mut self,
         key: &str,
@@ -256,29 +274,28 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn node_name(text: &str) -> Result<NodeName, Problem> {
-    NodeName::new(text).map_err(said)
+fn parse_node_name(text: &str) -> Result<NodeName, Problem> {
+    NodeName::new(text).map_err(to_problem)
 }
 
-fn host_port(text: &str) -> Result<HostPort, Problem> {
-    HostPort::from_str(text).map_err(said)
+fn parse_host_port(text: &str) -> Result<HostPort, Problem> {
+    HostPort::from_str(text).map_err(to_problem)
 }
 
-/// As many as the machine has are `None`.
-fn threads(text: &str) -> Result<Option<NonZeroU16>, Problem> {
+/// Returns `None`, meaning one thread per CPU, for `auto` and 0.
+fn parse_threads(text: &str) -> Result<Option<NonZeroU16>, Problem> {
     if text == AUTO_THREADS {
         return Ok(None);
     }
-    let number = count(0..=MAX_THREADS)(text);
-    let number =
-        number.map_err(|problem| problem.with_hint("`auto` takes all of the machine's"))?;
+    let number = integer_in(0..=MAX_THREADS)(text);
+    let number = number.map_err(|problem| problem.with_hint("`auto` uses one thread per CPU"))?;
     Ok(NonZeroU16::new(number))
 }
 
-fn roles(words: &[String]) -> Result<Roles, Problem> {
+fn parse_roles(names: &[String]) -> Result<Roles, Problem> {
     let (mut core, mut replicant) = (false, false);
-    for word in words {
-        match word.as_str() {
+    for name in names {
+        match name.as_str() {
             "core" => core = true,
             "replicant" => replicant = true,
             other => return Err(unknown_value(other, &["core", "replicant"])),
@@ -288,7 +305,7 @@ fn roles(words: &[String]) -> Result<Roles, Problem> {
         (true, true) => Ok(Roles::Both),
         (true, false) => Ok(Roles::Core),
         (false, true) => Ok(Roles::Replicant),
-        (false, false) => Err(Problem::new("a node without a role does nothing")
-            .with_hint("set node.roles to [\"core\"], or leave it out for both roles")),
+        (false, false) => Err(Problem::new("at least one role is required")
+            .with_hint("set node.roles to [\"core\"], or remove it to use both roles")),
     }
 }

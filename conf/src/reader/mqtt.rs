@@ -1,61 +1,66 @@
+//! Reads the `[mqtt]` section and enforces the valid range of each key.
+
 use quorate_model::topic::name::TopicName;
 
 use super::Reader;
-use super::text::{
-    count, duration, factor, seconds_of_u16, size, switch, unless_off, whole_seconds, word,
+use super::parsers::{
+    boolean, duration, float_in, integer_in, one_of, or_off, size_in, u16_seconds, whole_seconds,
 };
 use crate::human_duration::HumanDuration;
 use crate::mqtt_config::MqttConfig;
 use crate::problem::Problem;
 use crate::shared_strategy::SharedStrategy;
 
-/// A header of five bytes, and what its variable byte integer can count.
+/// The protocol's limit: a five-byte fixed header plus the largest Remaining Length.
 const MAX_PACKET_SIZE: u64 = 5 + 268_435_455;
-/// Below it, a broker could not tell a client what is wrong.
+/// With smaller packets, the broker could not report an error to a client.
 const MIN_PACKET_SIZE: u64 = 20;
-/// Of memory.
-const MAX_MEMORY: u64 = 1 << 40;
-/// Every server has to take client ids of this length.
+/// Upper bound for the keys that limit memory use.
+const MAX_MEMORY_BYTES: u64 = 1 << 40;
+/// MQTT requires every server to accept client IDs of this length.
 const MIN_CLIENT_ID_BYTES: u16 = 23;
-/// Packet ids above that are for messages of the message log.
+/// Higher packet IDs are reserved for messages delivered from the persistent message log.
 const MAX_INFLIGHT: u16 = i16::MAX as u16;
-/// A text of the protocol has at most so many bytes.
-const MAX_TEXT_BYTES: usize = u16::MAX as usize;
-/// With a client id behind it, it is a topic that a filter of a reasonable length matches.
+/// Maximum length of an MQTT UTF-8 string.
+const MAX_STRING_BYTES: usize = u16::MAX as usize;
+/// Keeps response topics (this prefix plus a client ID) at a reasonable length.
 const MAX_RESPONSE_PREFIX_BYTES: usize = 1024;
 
 impl Reader<'_> {
     pub(super) fn mqtt(&mut self) -> Option<MqttConfig> {
-        let packet_size = size(MIN_PACKET_SIZE..=MAX_PACKET_SIZE);
+        let packet_size = size_in(MIN_PACKET_SIZE..=MAX_PACKET_SIZE);
         let max_packet_size = self.required("mqtt.max_packet_size", packet_size);
-        let max_partial_packet_bytes =
-            self.required("mqtt.max_partial_packet_bytes", size(1..=MAX_MEMORY));
-        let max_sessions = self.required("mqtt.max_sessions", count(1..=u32::MAX));
-        let max_inflight = self.required("mqtt.max_inflight", count(1..=MAX_INFLIGHT));
-        let receive_maximum = self.required("mqtt.receive_maximum", count(1..=u16::MAX));
-        let max_queue_bytes = self.required("mqtt.max_queue_bytes", size(1..=MAX_MEMORY));
-        let max_queue_messages = self.required("mqtt.max_queue_messages", count(1..=u32::MAX));
-        let keep_qos_0 = self.required("mqtt.keep_qos_0", switch);
+        let max_partial_packet_bytes = self.required(
+            "mqtt.max_partial_packet_bytes",
+            size_in(1..=MAX_MEMORY_BYTES),
+        );
+        let max_sessions = self.required("mqtt.max_sessions", integer_in(1..=u32::MAX));
+        let max_inflight = self.required("mqtt.max_inflight", integer_in(1..=MAX_INFLIGHT));
+        let receive_maximum = self.required("mqtt.receive_maximum", integer_in(1..=u16::MAX));
+        let max_queue_bytes = self.required("mqtt.max_queue_bytes", size_in(1..=MAX_MEMORY_BYTES));
+        let max_queue_messages = self.required("mqtt.max_queue_messages", integer_in(1..=u32::MAX));
+        let keep_qos_0 = self.required("mqtt.keep_qos_0", boolean);
         let expiry = self.session_expiry();
-        let multiplier = self.required("mqtt.keepalive_multiplier", factor(1.0..=10.0));
-        let server_keepalive = self.required("mqtt.server_keepalive", unless_off(seconds_of_u16));
-        let client_id_bytes = count(MIN_CLIENT_ID_BYTES..=u16::MAX);
+        let multiplier = self.required("mqtt.keepalive_multiplier", float_in(1.0..=10.0));
+        let server_keepalive = self.required("mqtt.server_keepalive", or_off(u16_seconds));
+        let client_id_bytes = integer_in(MIN_CLIENT_ID_BYTES..=u16::MAX);
         let max_client_id_bytes = self.required("mqtt.max_client_id_bytes", client_id_bytes);
-        let max_topic_levels = self.required("mqtt.max_topic_levels", count(1..=u16::MAX));
-        let max_topic_alias = self.required("mqtt.max_topic_alias", count(0..=u16::MAX));
+        let max_topic_levels = self.required("mqtt.max_topic_levels", integer_in(1..=u16::MAX));
+        let max_topic_alias = self.required("mqtt.max_topic_alias", integer_in(0..=u16::MAX));
         let max_subscription_bytes =
-            self.required("mqtt.max_subscription_bytes", size(1..=MAX_MEMORY));
-        let max_subscriptions = self.required("mqtt.max_subscriptions", count(1..=u32::MAX));
-        let max_retained = self.required("mqtt.max_retained_messages", count(1..=u32::MAX));
-        let max_retained_bytes = self.required("mqtt.max_retained_bytes", size(1..=MAX_MEMORY));
-        let max_qos = self.required("mqtt.max_qos", count(0..=2));
-        let retain_available = self.required("mqtt.retain_available", switch);
-        let wildcard_subscription = self.required("mqtt.wildcard_subscription", switch);
-        let shared_subscription = self.required("mqtt.shared_subscription", switch);
-        let strategy = word(SharedStrategy::ALL, SharedStrategy::as_str);
+            self.required("mqtt.max_subscription_bytes", size_in(1..=MAX_MEMORY_BYTES));
+        let max_subscriptions = self.required("mqtt.max_subscriptions", integer_in(1..=u32::MAX));
+        let max_retained = self.required("mqtt.max_retained_messages", integer_in(1..=u32::MAX));
+        let max_retained_bytes =
+            self.required("mqtt.max_retained_bytes", size_in(1..=MAX_MEMORY_BYTES));
+        let max_qos = self.required("mqtt.max_qos", integer_in(0..=2));
+        let retain_available = self.required("mqtt.retain_available", boolean);
+        let wildcard_subscription = self.required("mqtt.wildcard_subscription", boolean);
+        let shared_subscription = self.required("mqtt.shared_subscription", boolean);
+        let strategy = one_of(SharedStrategy::ALL, SharedStrategy::as_str);
         let strategy = self.required("mqtt.shared_subscription_strategy", strategy);
-        let response_prefix = self.optional("mqtt.response_prefix", response_prefix);
-        let server_reference = self.optional("mqtt.server_reference", server_reference);
+        let response_prefix = self.optional("mqtt.response_prefix", parse_response_prefix);
+        let server_reference = self.optional("mqtt.server_reference", parse_server_reference);
         let drain_timeout = self.required("mqtt.drain_timeout", duration);
         let (session_expiry_max, session_expiry_v3) = expiry?;
         Some(MqttConfig {
@@ -89,7 +94,7 @@ impl Reader<'_> {
         })
     }
 
-    /// The most, and that of clients which cannot ask.
+    /// Returns `session_expiry_max` and `session_expiry_v3`; the latter defaults to the former.
     fn session_expiry(&mut self) -> Option<(HumanDuration, HumanDuration)> {
         let max = self.required("mqtt.session_expiry_max", whole_seconds);
         let v3 = self.optional("mqtt.session_expiry_v3", whole_seconds);
@@ -98,24 +103,23 @@ impl Reader<'_> {
     }
 }
 
-fn response_prefix(text: &str) -> Result<String, Problem> {
+fn parse_response_prefix(text: &str) -> Result<String, Problem> {
     let is_too_long = text.len() > MAX_RESPONSE_PREFIX_BYTES;
     if TopicName::new(text).is_err() || is_too_long || text.contains(char::is_control) {
         return Err(Problem::new(format!(
-            "a prefix is the beginning of a topic, of 1 to {MAX_RESPONSE_PREFIX_BYTES} bytes \
-             and without `+` and `#`"
+            "must be a topic prefix of 1 to {MAX_RESPONSE_PREFIX_BYTES} bytes without `+` or `#`"
         ))
-        .with_hint("set it to something like \"response/\": the client's id follows it"));
+        .with_hint("use a value such as \"response/\", to which the client ID is appended"));
     }
     Ok(text.to_owned())
 }
 
-fn server_reference(text: &str) -> Result<String, Problem> {
-    if text.is_empty() || text.len() > MAX_TEXT_BYTES || text.contains(char::is_control) {
+fn parse_server_reference(text: &str) -> Result<String, Problem> {
+    if text.is_empty() || text.len() > MAX_STRING_BYTES || text.contains(char::is_control) {
         return Err(Problem::new(format!(
-            "a reference is a line of 1 to {MAX_TEXT_BYTES} bytes"
+            "must be a single line of 1 to {MAX_STRING_BYTES} bytes"
         ))
-        .with_hint("name other servers, like \"broker2.example.org:1883\""));
+        .with_hint("list other servers, such as \"broker2.example.org:1883\""));
     }
     Ok(text.to_owned())
 }

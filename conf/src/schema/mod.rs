@@ -1,4 +1,5 @@
-//! The keys that exist. What is not in the tables is unknown in every layer.
+//! The schema of the configuration: every section and key, with lookups by path. The declarations
+//! are in `tables`; every layer rejects keys that are not declared there.
 
 mod tables;
 
@@ -6,47 +7,48 @@ pub(crate) use tables::SECTIONS;
 
 use crate::listener_id::ListenerName;
 
-/// What stands under one header of a file.
+/// A TOML section and its keys.
 #[derive(Debug)]
 pub(crate) struct Section {
-    /// `node`, or `listeners.tcp.*`: the star is a name that the user chose.
+    /// Such as `node` or `listeners.tcp.*`, where `*` stands for a user-chosen name.
     pub(crate) path: &'static str,
-    groups: &'static [&'static [Key]],
+    /// Grouped so that several listener kinds can share declarations.
+    key_groups: &'static [&'static [Key]],
 }
 
-/// A key that can be set.
+/// The declaration of one configuration key.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Key {
     pub(crate) name: &'static str,
-    pub(crate) shape: ValueType,
-    /// As it would be written in the environment.
+    pub(crate) value_type: ValueType,
+    /// The default value, in environment variable syntax.
     pub(crate) default: Option<&'static str>,
 }
 
-/// What is written on the right of the `=`.
+/// The TOML types that a key accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ValueType {
-    Text,
-    /// A number, or a word in place of one, as `off`.
+    String,
+    /// A number, or a keyword such as `off`.
     Number,
-    /// `1MB`, a number of bytes, or a word in place of them.
+    /// A size such as `1MB`, a number of bytes, or a keyword such as `off`.
     Size,
-    Switch,
-    /// An array of texts, or texts with commas between them.
-    List,
-    /// The same with numbers.
-    Numbers,
-    /// Names to texts. Layers merge it entry by entry.
+    Bool,
+    /// An array of strings, or one comma-separated string.
+    StringList,
+    /// An array of integers, or one comma-separated string.
+    NumberList,
+    /// A table of strings. Layers are merged entry by entry.
     Table,
 }
 
-/// What a path leads to.
+/// What a dotted path refers to.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum PathKind {
     Key(&'static Key),
-    /// A section, or a part of the way to some.
+    /// A section, or a prefix of one such as `listeners.tcp`.
     Section,
-    Nowhere,
+    Unknown,
 }
 
 pub(crate) const VARIABLE_PREFIX: &str = "QUORATE_";
@@ -55,14 +57,14 @@ const ANY_NAME: &str = "*";
 
 impl Section {
     pub(crate) fn keys(&self) -> impl Iterator<Item = &'static Key> + use<> {
-        self.groups.iter().flat_map(|group| group.iter())
+        self.key_groups.iter().flat_map(|group| group.iter())
     }
 
     pub(crate) fn has_key(&self, name: &str) -> bool {
         self.keys().any(|key| key.name == name)
     }
 
-    /// Whether the user says how many of it there are, by their names.
+    /// Whether the path contains a user-chosen name, so that there can be several instances.
     pub(crate) fn is_named(&self) -> bool {
         self.parts().any(|part| part == ANY_NAME)
     }
@@ -71,11 +73,14 @@ impl Section {
         self.path.split('.')
     }
 
-    /// Whether it is at `path` or below it.
+    /// Whether this section is at `path` or below it.
     fn starts_with(&self, path: &[&str]) -> bool {
         let mut parts = self.parts();
-        path.iter()
-            .all(|part| parts.next().is_some_and(|own| fits(own, part)))
+        path.iter().all(|part| {
+            parts
+                .next()
+                .is_some_and(|pattern| part_matches(pattern, part))
+        })
     }
 
     fn is_at(&self, path: &[&str]) -> bool {
@@ -83,11 +88,11 @@ impl Section {
     }
 }
 
-fn fits(own: &str, part: &str) -> bool {
-    if own == ANY_NAME {
+fn part_matches(pattern: &str, part: &str) -> bool {
+    if pattern == ANY_NAME {
         ListenerName::new(part).is_ok()
     } else {
-        own == part
+        pattern == part
     }
 }
 
@@ -95,62 +100,65 @@ pub(crate) fn section(path: &[&str]) -> Option<&'static Section> {
     SECTIONS.iter().find(|section| section.is_at(path))
 }
 
-pub(crate) fn place(path: &[&str]) -> Place {
+pub(crate) fn lookup(path: &[&str]) -> PathKind {
     if let Some((name, parent)) = path.split_last()
         && let Some(section) = section(parent)
         && let Some(key) = section.keys().find(|key| key.name == *name)
     {
-        return Place::Key(key);
+        return PathKind::Key(key);
     }
     if SECTIONS.iter().any(|section| section.starts_with(path)) {
-        Place::Section
+        PathKind::Section
     } else {
-        Place::Nowhere
+        PathKind::Unknown
     }
 }
 
-/// What may follow `path`: keys, and sections below it. A star among them
-/// stands for any name.
-pub(crate) fn below(path: &[&str]) -> Vec<&'static str> {
+/// Names of the keys and subsections directly below `path`. `*` stands for a user-chosen name.
+pub(crate) fn children(path: &[&str]) -> Vec<&'static str> {
     let keys = section(path).into_iter().flat_map(Section::keys);
-    let mut below: Vec<&str> = keys.map(|key| key.name).collect();
-    for section in SECTIONS.iter().filter(|one| one.starts_with(path)) {
+    let mut names: Vec<&str> = keys.map(|key| key.name).collect();
+    for section in SECTIONS
+        .iter()
+        .filter(|candidate| candidate.starts_with(path))
+    {
         let next = section.parts().nth(path.len());
-        below.extend(next.filter(|next| !below.contains(next)));
+        names.extend(next.filter(|next| !names.contains(next)));
     }
-    below
+    names
 }
 
-pub(crate) fn takes_any_name(path: &[&str]) -> bool {
-    below(path).contains(&ANY_NAME)
+/// Whether the next segment after `path` is a user-chosen name.
+pub(crate) fn has_named_children(path: &[&str]) -> bool {
+    children(path).contains(&ANY_NAME)
 }
 
-/// The sections below `path`, where `named` stands for each star.
-pub(crate) fn examples_below(path: &[&str], named: &str) -> Vec<String> {
-    let below = SECTIONS.iter().filter(|section| section.starts_with(path));
-    below
-        .map(|section| section.path.replace(ANY_NAME, named))
+/// Paths of the sections at or below `path`, with `*` replaced by `listener_name`.
+pub(crate) fn section_paths_below(path: &[&str], listener_name: &str) -> Vec<String> {
+    let sections = SECTIONS.iter().filter(|section| section.starts_with(path));
+    sections
+        .map(|section| section.path.replace(ANY_NAME, listener_name))
         .collect()
 }
 
-/// The environment variable that sets the key at this path.
-pub(crate) fn variable(path: &str) -> String {
+/// Name of the environment variable that sets the key at `path`.
+pub(crate) fn variable_name(path: &str) -> String {
     let path = path.replace('.', "__").to_uppercase();
     format!("{VARIABLE_PREFIX}{path}")
 }
 
-/// Every key with its path, where `named` stands for each star.
-pub(crate) fn paths(named: &str) -> Vec<(String, &'static Key)> {
-    let mut paths = Vec::new();
+/// Every key with its full path, with `*` replaced by `listener_name`.
+pub(crate) fn all_keys(listener_name: &str) -> Vec<(String, &'static Key)> {
+    let mut keys = Vec::new();
     for section in &SECTIONS {
-        let path = section.path.replace(ANY_NAME, named);
-        paths.extend(
+        let path = section.path.replace(ANY_NAME, listener_name);
+        keys.extend(
             section
                 .keys()
                 .map(|key| (format!("{path}.{}", key.name), key)),
         );
     }
-    paths
+    keys
 }
 
 #[cfg(test)]
@@ -159,14 +167,14 @@ mod tests {
 
     #[test]
     fn every_key_is_found_by_its_path() {
-        for (path, key) in paths("a") {
+        for (path, key) in all_keys("a") {
             let parts: Vec<&str> = path.split('.').collect();
-            assert_eq!(place(&parts), Place::Key(key), "{path}");
+            assert_eq!(lookup(&parts), PathKind::Key(key), "{path}");
         }
     }
 
     #[test]
-    fn keys_of_a_section_have_different_names() {
+    fn key_names_are_unique_within_a_section() {
         for section in &SECTIONS {
             let mut names: Vec<&str> = section.keys().map(|key| key.name).collect();
             names.sort_unstable();
@@ -175,31 +183,37 @@ mod tests {
     }
 
     #[test]
-    fn what_is_below() {
-        assert_eq!(below(&["admin"]), ["bind"]);
-        assert_eq!(below(&["listeners"]), ["tcp", "tls", "ws", "wss", "quic"]);
-        assert_eq!(below(&["listeners", "tcp"]), ["*"]);
-        assert_eq!(below(&["listeners", "tcp", "a"])[..2], ["bind", "enabled"]);
-        let nothing: [&str; 0] = [];
-        assert_eq!(below(&["admin", "bind"]), nothing);
+    fn children_lists_keys_and_subsections() {
+        assert_eq!(children(&["admin"]), ["bind"]);
+        assert_eq!(
+            children(&["listeners"]),
+            ["tcp", "tls", "ws", "wss", "quic"]
+        );
+        assert_eq!(children(&["listeners", "tcp"]), ["*"]);
+        assert_eq!(
+            children(&["listeners", "tcp", "a"])[..2],
+            ["bind", "enabled"]
+        );
+        let empty: [&str; 0] = [];
+        assert_eq!(children(&["admin", "bind"]), empty);
     }
 
     #[test]
-    fn places() {
+    fn lookup_distinguishes_sections_from_unknown_paths() {
         for (path, expected) in [
-            ("node", Place::Section),
-            ("listeners", Place::Section),
-            ("listeners.tcp", Place::Section),
-            ("listeners.tcp.any_name", Place::Section),
-            ("listeners.tcp.No", Place::Nowhere),
-            ("listeners.tcp.*", Place::Nowhere),
-            ("listeners.sctp.a", Place::Nowhere),
-            ("listeners.tcp.a.cert", Place::Nowhere),
-            ("node.name.a", Place::Nowhere),
-            ("node.bind", Place::Nowhere),
+            ("node", PathKind::Section),
+            ("listeners", PathKind::Section),
+            ("listeners.tcp", PathKind::Section),
+            ("listeners.tcp.any_name", PathKind::Section),
+            ("listeners.tcp.No", PathKind::Unknown),
+            ("listeners.tcp.*", PathKind::Unknown),
+            ("listeners.sctp.a", PathKind::Unknown),
+            ("listeners.tcp.a.cert", PathKind::Unknown),
+            ("node.name.a", PathKind::Unknown),
+            ("node.bind", PathKind::Unknown),
         ] {
             let parts: Vec<&str> = path.split('.').collect();
-            assert_eq!(place(&parts), expected, "{path}");
+            assert_eq!(lookup(&parts), expected, "{path}");
         }
     }
 }

@@ -1,3 +1,6 @@
+//! Declares every configuration section and key, with its type and default value.
+//! `examples/single.toml` documents what each key means.
+
 use super::{Key, Section, ValueType};
 
 pub(crate) const SECTIONS: [Section; 20] = [
@@ -40,111 +43,115 @@ pub(crate) const SECTIONS: [Section; 20] = [
 ];
 
 const NODE: [Key; 5] = [
-    text("name", Some("quorate@127.0.0.1")),
-    key("roles", ValueType::List, Some("core,replicant")),
-    text("data_dir", Some("quorate-data")),
-    text("cookie", None),
-    text("token", None),
+    string("name", Some("quorate@127.0.0.1")),
+    key("roles", ValueType::StringList, Some("core,replicant")),
+    string("data_dir", Some("quorate-data")),
+    string("cookie", None),
+    string("token", None),
 ];
 
 const CLUSTER: [Key; 8] = [
-    text("name", Some("quorate")),
-    text("discovery_strategy", Some("manual")),
+    string("name", Some("quorate")),
+    string("discovery_strategy", Some("manual")),
     number("bootstrap_expect", None),
-    text("autoclean", Some("5m")),
-    text("autoclean_cores", Some("off")),
-    text("isolation", Some("fence")),
-    text("isolation_grace", Some("30s")),
-    text("timing", Some("default")),
+    string("autoclean", Some("5m")),
+    string("autoclean_cores", Some("off")),
+    string("isolation", Some("fence")),
+    string("isolation_grace", Some("30s")),
+    string("timing", Some("default")),
 ];
 
-const STATIC: [Key; 1] = [key("seeds", ValueType::List, None)];
+const STATIC: [Key; 1] = [key("seeds", ValueType::StringList, None)];
 
 const DNS: [Key; 4] = [
-    text("name", None),
-    text("record_type", Some("a")),
+    string("name", None),
+    string("record_type", Some("a")),
     number("port", Some("4370")),
-    key("servers", ValueType::List, None),
+    key("servers", ValueType::StringList, None),
 ];
 
 const MCAST: [Key; 5] = [
-    text("addr", Some("239.192.0.1")),
-    key("ports", ValueType::Numbers, Some("4369,4370")),
-    text("iface", Some("0.0.0.0")),
+    string("addr", Some("239.192.0.1")),
+    key("ports", ValueType::NumberList, Some("4369,4370")),
+    string("iface", Some("0.0.0.0")),
     number("ttl", Some("1")),
-    switch("loop", "true"),
+    boolean("loop", "true"),
 ];
 
 const ETCD: [Key; 8] = [
-    key("server", ValueType::List, Some("http://127.0.0.1:2379")),
-    text("prefix", Some("quorate")),
-    text("node_ttl", Some("1m")),
-    text("user", None),
-    text("password", None),
-    text("ca", None),
-    text("cert", None),
-    text("key", None),
+    key(
+        "server",
+        ValueType::StringList,
+        Some("http://127.0.0.1:2379"),
+    ),
+    string("prefix", Some("quorate")),
+    string("node_ttl", Some("1m")),
+    string("user", None),
+    string("password", None),
+    string("ca", None),
+    string("cert", None),
+    string("key", None),
 ];
 
 const K8S: [Key; 7] = [
-    text("apiserver", Some("https://kubernetes.default.svc:443")),
-    text("service_name", Some("quorate-cores")),
-    text("namespace", Some("default")),
-    text("address_type", Some("ip")),
-    // Without it, as Kubernetes has it for that type.
-    text("suffix", None),
-    text(
+    string("apiserver", Some("https://kubernetes.default.svc:443")),
+    string("service_name", Some("quorate-cores")),
+    string("namespace", Some("default")),
+    string("address_type", Some("ip")),
+    // Defaults to the standard Kubernetes suffix for `address_type`.
+    string("suffix", None),
+    string(
         "ca",
         Some("/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"),
     ),
-    text(
+    string(
         "token",
         Some("/var/run/secrets/kubernetes.io/serviceaccount/token"),
     ),
 ];
 
 const TRANSPORT: [Key; 6] = [
-    text("bind", Some("0.0.0.0:4370")),
-    text("advertise", None),
-    text("ca", None),
-    text("cert", None),
-    text("key", None),
+    string("bind", Some("0.0.0.0:4370")),
+    string("advertise", None),
+    string("ca", None),
+    string("cert", None),
+    string("key", None),
     key("dial", ValueType::Table, None),
 ];
 
 const BROKER: [Key; 1] = [number("threads", Some("auto"))];
 
-const BIND_TCP: [Key; 1] = [text("bind", Some("0.0.0.0:1883"))];
-const BIND_TLS: [Key; 1] = [text("bind", Some("0.0.0.0:8883"))];
-const BIND_WS: [Key; 1] = [text("bind", Some("0.0.0.0:8083"))];
-const BIND_WSS: [Key; 1] = [text("bind", Some("0.0.0.0:8084"))];
-const BIND_QUIC: [Key; 1] = [text("bind", Some("0.0.0.0:14567"))];
+const BIND_TCP: [Key; 1] = [string("bind", Some("0.0.0.0:1883"))];
+const BIND_TLS: [Key; 1] = [string("bind", Some("0.0.0.0:8883"))];
+const BIND_WS: [Key; 1] = [string("bind", Some("0.0.0.0:8083"))];
+const BIND_WSS: [Key; 1] = [string("bind", Some("0.0.0.0:8084"))];
+const BIND_QUIC: [Key; 1] = [string("bind", Some("0.0.0.0:14567"))];
 
 const LISTENER: [Key; 6] = [
-    switch("enabled", "true"),
+    boolean("enabled", "true"),
     number("max_connections", Some("1000000")),
     number("max_connect_rate", Some("off")),
-    text("first_packet_timeout", Some("15s")),
+    string("first_packet_timeout", Some("15s")),
     size("max_bytes_rate", Some("off")),
     number("max_messages_rate", Some("off")),
 ];
 
-const BEHIND_PROXY: [Key; 1] = [switch("proxy_protocol", "false")];
+const BEHIND_PROXY: [Key; 1] = [boolean("proxy_protocol", "false")];
 
 const CERTIFICATES: [Key; 4] = [
-    text("cert", None),
-    text("key", None),
-    text("client_ca", None),
-    // Without it, `required` if there is a client_ca, else `none`.
-    text("verify", None),
+    string("cert", None),
+    string("key", None),
+    string("client_ca", None),
+    // Defaults to `required` if `client_ca` is set, otherwise to `none`.
+    string("verify", None),
 ];
 
-/// QUIC has 1.3 and no other.
-const TLS: [Key; 1] = [text("min_tls_version", Some("1.2"))];
+/// Not available for QUIC listeners, which always use TLS 1.3.
+const TLS: [Key; 1] = [string("min_tls_version", Some("1.2"))];
 
 const WEBSOCKET: [Key; 2] = [
-    text("path", Some("/mqtt")),
-    // Without it, a little more than mqtt.max_packet_size.
+    string("path", Some("/mqtt")),
+    // Defaults to `mqtt.max_packet_size` plus 64KB.
     size("max_message_size", None),
 ];
 
@@ -156,12 +163,12 @@ const MQTT_LIMITS: [Key; 20] = [
     number("receive_maximum", Some("1024")),
     size("max_queue_bytes", Some("1MB")),
     number("max_queue_messages", Some("10000")),
-    switch("keep_qos_0", "false"),
-    text("session_expiry_max", Some("7d")),
-    // Without it, that of session_expiry_max.
-    text("session_expiry_v3", None),
+    boolean("keep_qos_0", "false"),
+    string("session_expiry_max", Some("7d")),
+    // Defaults to `session_expiry_max`.
+    string("session_expiry_v3", None),
     number("keepalive_multiplier", Some("1.5")),
-    text("server_keepalive", Some("off")),
+    string("server_keepalive", Some("off")),
     number("max_client_id_bytes", Some("1024")),
     number("max_topic_levels", Some("128")),
     number("max_topic_alias", Some("64")),
@@ -169,49 +176,58 @@ const MQTT_LIMITS: [Key; 20] = [
     size("max_subscription_bytes", Some("16MB")),
     number("max_retained_messages", Some("1000000")),
     size("max_retained_bytes", Some("1GB")),
-    text("drain_timeout", Some("10s")),
+    string("drain_timeout", Some("10s")),
 ];
 
 const MQTT_FEATURES: [Key; 7] = [
     number("max_qos", Some("2")),
-    switch("retain_available", "true"),
-    switch("wildcard_subscription", "true"),
-    switch("shared_subscription", "true"),
-    text("shared_subscription_strategy", Some("round_robin")),
-    text("response_prefix", None),
-    text("server_reference", None),
+    boolean("retain_available", "true"),
+    boolean("wildcard_subscription", "true"),
+    boolean("shared_subscription", "true"),
+    string("shared_subscription_strategy", Some("round_robin")),
+    string("response_prefix", None),
+    string("server_reference", None),
 ];
 
-const SUBSCRIBE: [Key; 1] = [text("visibility_wait", Some("250ms"))];
+const SUBSCRIBE: [Key; 1] = [string("visibility_wait", Some("250ms"))];
 
 const SESSIONS: [Key; 5] = [
     size("max_log_bytes", Some("4GB")),
-    text("max_message_age", Some("off")),
+    string("max_message_age", Some("off")),
     number("max_backlog_messages", Some("off")),
     size("max_backlog_bytes", Some("off")),
     size("min_free_disk", Some("500MB")),
 ];
 
-const AUTH: [Key; 2] = [switch("allow_anonymous", "true"), text("scram_users", None)];
+const AUTH: [Key; 2] = [
+    boolean("allow_anonymous", "true"),
+    string("scram_users", None),
+];
 
-const ADMIN: [Key; 1] = [text("bind", Some("127.0.0.1:18083"))];
+const ADMIN: [Key; 1] = [string("bind", Some("127.0.0.1:18083"))];
 
-const LOG: [Key; 2] = [text("level", Some("info")), text("format", Some("text"))];
+const LOG: [Key; 2] = [
+    string("level", Some("info")),
+    string("format", Some("text")),
+];
 
 const fn section(path: &'static str, groups: &'static [&'static [Key]]) -> Section {
-    Section { path, groups }
+    Section {
+        path,
+        key_groups: groups,
+    }
 }
 
-const fn key(name: &'static str, shape: ValueType, default: Option<&'static str>) -> Key {
+const fn key(name: &'static str, value_type: ValueType, default: Option<&'static str>) -> Key {
     Key {
         name,
-        shape,
+        value_type,
         default,
     }
 }
 
-const fn text(name: &'static str, default: Option<&'static str>) -> Key {
-    key(name, ValueType::Text, default)
+const fn string(name: &'static str, default: Option<&'static str>) -> Key {
+    key(name, ValueType::String, default)
 }
 
 const fn number(name: &'static str, default: Option<&'static str>) -> Key {
@@ -222,6 +238,6 @@ const fn size(name: &'static str, default: Option<&'static str>) -> Key {
     key(name, ValueType::Size, default)
 }
 
-const fn switch(name: &'static str, default: &'static str) -> Key {
-    key(name, ValueType::Switch, Some(default))
+const fn boolean(name: &'static str, default: &'static str) -> Key {
+    key(name, ValueType::Bool, Some(default))
 }

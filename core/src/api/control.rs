@@ -1,4 +1,8 @@
-//! Answers what members ask about membership.
+//! The control RPC service of a core: status reports, leave requests, lease renewal, certificate
+//! renewal, and client and session listings for other cluster members.
+//!
+//! Only the Raft leader removes members or renews leases, and it first confirms that a majority of
+//! the voters is reachable.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,73 +26,77 @@ use quorate_transport::{ForwardHandler, KnownPeer, Service, Transport};
 use tokio::time::Instant;
 
 use crate::lease::table::LeaseTable;
-use crate::membership::certificates::certify;
+use crate::membership::certificates::renew_for_replicant;
 use crate::message_log::shards::{self, Shards};
 use crate::metrics::Role;
 use crate::node::platform::{FaultPoint, Platform};
-use crate::sessions::list::{self, ListedSession};
+use crate::sessions::list::{self, SessionOrder};
 use crate::state::clock::WallClock;
 use crate::state::core::Core;
 
-/// A core that does not answer within this is taken for dead, when it is about
-/// leaving, and says nothing, when it is about showing.
+/// Timeout for fetching a node's status report. A core that misses it counts as down in the quorum
+/// check for a leave, and has no report in the cluster status.
 pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
-/// What one answer tells of.
-pub(crate) const MOST_CLIENTS: u32 = 1_001;
+/// Maximum number of clients in one response.
+pub(crate) const MAX_CLIENTS_PER_RESPONSE: u32 = 1_001;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long the leader may take to find a majority.
-const CONFIRM: Duration = Duration::from_secs(1);
-/// How long a question may be held back when there is no news.
-const HOLD: Duration = Duration::from_secs(1);
-/// Shorter than whoever waits for it has.
+/// How long the leader may take to confirm its leadership with a majority.
+const LEADERSHIP_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a watermark request is held open while the watermark does not advance.
+const WATERMARK_POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for relaying a leave request to the leader. Shorter than the requester's own timeout.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Serves control requests. Background tasks also use it to reach the state and other nodes.
 pub(crate) struct ControlService {
     pub(crate) core: Core,
     pub(crate) name: NodeName,
     pub(crate) version: String,
-    /// The serials of the authority that signed this node's certificate, and of
-    /// the newest that it trusts.
-    pub(crate) authority: AtomicU32,
-    pub(crate) trusted: AtomicU32,
+    /// Serial of the CA that signed this node's certificate.
+    pub(crate) signing_ca_serial: AtomicU32,
+    /// Serial of the newest CA that this node trusts.
+    pub(crate) newest_trusted_ca_serial: AtomicU32,
+    /// Set once the transport has started, which happens after this service is created.
     pub(crate) transport: std::sync::OnceLock<Transport>,
-    pub(crate) surroundings: Arc<dyn Platform>,
-    pub(crate) clients: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
-    pub(crate) courier: Arc<dyn ForwardHandler>,
+    pub(crate) platform: Arc<dyn Platform>,
+    /// Returns the number of connected MQTT clients, or `None` if this node has no broker.
+    pub(crate) client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
+    pub(crate) forward_handler: Arc<dyn ForwardHandler>,
     pub(crate) leases: LeaseTable,
     pub(crate) shards: Arc<Shards>,
     pub(crate) clock: Arc<dyn WallClock>,
 }
 
 impl ControlService {
-    pub(crate) async fn answer(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
-        let answer = match ControlRequest::decode(request) {
-            Ok(request) if !self.may_ask(from, &request) => {
-                Err(not_allowed("this node may not ask for that"))
-            }
+    /// Decodes, authorises and serves a peer's request, and returns the encoded response.
+    pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
+        let response = match ControlRequest::decode(request) {
+            Ok(request) if !self.is_authorized(from, &request) => Err(not_allowed(
+                "the requesting node is not authorised to make this request",
+            )),
             Ok(request) => self.serve_peer(from.node, request).await,
             Err(error) => Err(ControlRefusal::Malformed {
                 detail: error.to_string(),
             }),
         };
-        Bytes::from(answer.unwrap_or_else(ControlResponse::Refused).encode())
+        Bytes::from(response.unwrap_or_else(ControlResponse::Refused).encode())
     }
 
-    /// A node speaks for itself; for others, cores do.
-    fn may_ask(&self, from: &KnownPeer, request: &ControlRequest) -> bool {
+    /// Checks the peer's role. Any node may act on its own behalf; only cores may act on others.
+    fn is_authorized(&self, from: &KnownPeer, request: &ControlRequest) -> bool {
         match request {
             ControlRequest::Report => true,
             ControlRequest::Leave { node } => *node == from.node || from.roles.is_core(),
             ControlRequest::ForceLeave { .. } => from.roles.is_core(),
-            ControlRequest::TakeOver => self.core.metrics().leader == Some(from.node),
-            ControlRequest::Renew { .. }
+            ControlRequest::TransferLeader => self.core.metrics().leader == Some(from.node),
+            ControlRequest::RenewLeases { .. }
             | ControlRequest::Progress { .. }
             | ControlRequest::Watermark { .. } => from.roles.is_core(),
-            ControlRequest::Certify { .. }
+            ControlRequest::RenewCertificate { .. }
             | ControlRequest::Clients { .. }
             | ControlRequest::Sessions { .. }
-            | ControlRequest::NeediestSessions { .. }
-            | ControlRequest::Describe { .. } => true,
+            | ControlRequest::SessionsByBacklog { .. }
+            | ControlRequest::DescribeClients { .. } => true,
             ControlRequest::LedShards | ControlRequest::Time => from.roles.is_core(),
         }
     }
@@ -98,52 +106,60 @@ impl ControlService {
         from: NodeId,
         request: ControlRequest,
     ) -> Result<ControlResponse, ControlRefusal> {
-        let is_of_others = match &request {
+        let targets_other_node = match &request {
             ControlRequest::Leave { node } => *node != from,
             ControlRequest::ForceLeave { .. } => true,
             ControlRequest::Report
-            | ControlRequest::TakeOver
-            | ControlRequest::Renew { .. }
+            | ControlRequest::TransferLeader
+            | ControlRequest::RenewLeases { .. }
             | ControlRequest::Progress { .. }
             | ControlRequest::Watermark { .. }
-            | ControlRequest::Certify { .. }
+            | ControlRequest::RenewCertificate { .. }
             | ControlRequest::Clients { .. }
             | ControlRequest::Sessions { .. }
-            | ControlRequest::NeediestSessions { .. }
-            | ControlRequest::Describe { .. }
+            | ControlRequest::SessionsByBacklog { .. }
+            | ControlRequest::DescribeClients { .. }
             | ControlRequest::LedShards
             | ControlRequest::Time => false,
         };
-        // A certificate of the operator's own may be that of a node which has left.
-        if is_of_others && self.member(|member| member.id == from).await?.is_none() {
-            return Err(not_allowed("this node is no member of the cluster"));
+        // With an external CA, a node that has left the cluster still has a valid certificate.
+        if targets_other_node
+            && self
+                .find_member(|member| member.id == from)
+                .await?
+                .is_none()
+        {
+            return Err(not_allowed(
+                "the requesting node is not a member of the cluster",
+            ));
         }
         let is_own_leave = request == ControlRequest::Leave { node: from };
         match self.serve(from, request).await {
             Err(ControlRefusal::NotLeader {
                 leader: Some(leader),
             }) if is_own_leave => self.relay_leave(leader, from).await,
-            answer => answer,
+            response => response,
         }
     }
 
-    /// The leader may not accept the certificate of the node that asks; it would get
-    /// nowhere then.
+    /// Forwards a node's own leave request to the leader. A redirect would not be enough, because
+    /// the leader may not accept that node's certificate.
     async fn relay_leave(
         &self,
         leader: NodeId,
         node: NodeId,
     ) -> Result<ControlResponse, ControlRefusal> {
         let transport = self.transport.get();
-        let transport = transport.ok_or_else(|| undecided("this node has just started"))?;
+        let transport = transport.ok_or_else(|| unavailable("this node is still starting"))?;
         let request = ControlRequest::Leave { node };
-        match ask(transport, leader, &request, RELAY_TIMEOUT).await {
+        match call(transport, leader, &request, RELAY_TIMEOUT).await {
             Ok(ControlResponse::Refused(refusal)) => Err(refusal),
-            Ok(answer) => Ok(answer),
-            Err(detail) => Err(undecided(detail)),
+            Ok(response) => Ok(response),
+            Err(detail) => Err(unavailable(detail)),
         }
     }
 
+    /// Serves a request from an authorised peer or from this node itself.
     pub(crate) async fn serve(
         &self,
         from: NodeId,
@@ -153,67 +169,82 @@ impl ControlService {
             ControlRequest::Report => Ok(ControlResponse::Report(self.report())),
             ControlRequest::Leave { node } => self.leave(node).await,
             ControlRequest::ForceLeave { name } => self.force_leave(from, &name).await,
-            ControlRequest::TakeOver => {
-                self.core.take_over(from);
-                Ok(ControlResponse::TakingOver)
+            ControlRequest::TransferLeader => {
+                self.core.take_leadership_from(from);
+                Ok(ControlResponse::TransferAccepted)
             }
-            ControlRequest::Renew { lives } => self.renew(&lives).await,
-            ControlRequest::Progress { heeded } => {
-                let term = self.term_of_mine()?;
+            ControlRequest::RenewLeases { incarnations } => self.renew_leases(&incarnations).await,
+            ControlRequest::Progress {
+                applied: applied_revisions,
+            } => {
+                let term = self.leader_term()?;
                 let leases = &self.leases;
                 self.core
-                    .read_stale(|state| leases.progress(term, &heeded, state));
+                    .read_stale(|state| leases.record_progress(term, &applied_revisions, state));
                 Ok(ControlResponse::Watermark(*leases.watermark().borrow()))
             }
-            ControlRequest::Watermark { known } => {
-                self.term_of_mine()?;
+            ControlRequest::Watermark {
+                known: known_watermark,
+            } => {
+                self.leader_term()?;
                 let mut watermark = self.leases.watermark();
-                let higher = watermark.wait_for(|watermark| *watermark > known);
-                // No news is an answer, too: whoever asks learns that there is a leader.
-                let _ = tokio::time::timeout(HOLD, higher).await;
+                let advanced = watermark.wait_for(|watermark| *watermark > known_watermark);
+                // Respond on timeout too: it tells the caller that there is still a leader.
+                let _ = tokio::time::timeout(WATERMARK_POLL_TIMEOUT, advanced).await;
                 Ok(ControlResponse::Watermark(*watermark.borrow()))
             }
-            ControlRequest::Certify { held } => certify(self, from, &held)
-                .map(ControlResponse::Certified)
-                .map_err(undecided),
-            ControlRequest::Clients { from, limit } => {
-                Ok(ControlResponse::Clients(self.served_clients(&from, limit)))
+            ControlRequest::RenewCertificate { held: credentials } => {
+                renew_for_replicant(self, from, &credentials)
+                    .map(ControlResponse::Credentials)
+                    .map_err(unavailable)
             }
-            ControlRequest::Sessions { from, limit } => {
-                let listed = list::list(self, ListedSession::From(from), limit);
-                Ok(ControlResponse::Sessions(listed.await?))
+            ControlRequest::Clients {
+                from: start_id,
+                limit,
+            } => Ok(ControlResponse::Clients(
+                self.list_clients(&start_id, limit),
+            )),
+            ControlRequest::Sessions {
+                from: start_id,
+                limit,
+            } => {
+                let listing = list::list(self, SessionOrder::ByClientIdFrom(start_id), limit);
+                Ok(ControlResponse::Sessions(listing.await?))
             }
-            ControlRequest::NeediestSessions { limit } => {
-                let listed = list::list(self, ListedSession::Neediest, limit);
-                Ok(ControlResponse::Sessions(listed.await?))
+            ControlRequest::SessionsByBacklog { limit } => {
+                let listing = list::list(self, SessionOrder::ByBacklog, limit);
+                Ok(ControlResponse::Sessions(listing.await?))
             }
-            ControlRequest::LedShards => Ok(ControlResponse::LedShards(self.shards.led())),
+            ControlRequest::LedShards => {
+                Ok(ControlResponse::LedShards(self.shards.leader_reports()))
+            }
             ControlRequest::Time => Ok(ControlResponse::Time(self.clock.now())),
-            ControlRequest::Describe { clients } => {
-                let reports = self.courier.describe(clients).await;
-                Ok(ControlResponse::Described(reports))
+            ControlRequest::DescribeClients { clients } => {
+                let reports = self.forward_handler.describe_clients(clients).await;
+                Ok(ControlResponse::ClientDetails(reports))
             }
         }
     }
 
-    /// As far as this core knows.
-    fn served_clients(&self, from: &str, limit: u32) -> ClientReports {
-        // No client has the id that is empty.
-        let from = ClientId::new(from).ok();
-        let limit = limit.min(MOST_CLIENTS) as usize;
-        let found = self.core.read_stale(|state| ClientReports {
+    /// Lists clients and the nodes that own them, from client ID `start_id` on. Reads the local
+    /// state, which may be stale.
+    fn list_clients(&self, start_id: &str, limit: u32) -> ClientReports {
+        // An empty string is not a valid client ID; it means "from the beginning".
+        let start_id = ClientId::new(start_id).ok();
+        let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
+        let listing = self.core.read_stale(|state| ClientReports {
             clients: state
-                .owners_from(from.as_ref())
+                .owners_from(start_id.as_ref())
                 .take(limit)
                 .map(|(client, owner)| (client.clone(), owner.node))
                 .collect(),
             total: state.owner_count() as u64,
         });
-        found.value
+        listing.value
     }
 
-    /// The term in which this core leads.
-    fn term_of_mine(&self) -> Result<u64, ControlRefusal> {
+    /// Returns the current term if this core is the leader, and `NotLeader` otherwise.
+    fn leader_term(&self) -> Result<u64, ControlRefusal> {
         let metrics = self.core.metrics();
         match metrics.role {
             Role::Leader => Ok(metrics.term),
@@ -223,116 +254,148 @@ impl ControlService {
         }
     }
 
-    /// A leader that was replaced must not keep a node in the belief that it may serve: it
-    /// asks a majority first.
-    async fn renew(&self, lives: &[Origin]) -> Result<ControlResponse, ControlRefusal> {
-        let term = self.term_of_mine()?;
-        let confirmed = self.core.read_within(CONFIRM, |state| {
-            let lives = lives.iter().filter(|life| {
-                let member = state.view().member(life.node);
-                member.is_some_and(|it| it.is_up() && it.incarnation == life.incarnation)
+    /// Renews the leases of those `incarnations` that are still up.
+    ///
+    /// Leadership is confirmed with a majority first, so that a deposed leader cannot let a node go
+    /// on serving clients.
+    async fn renew_leases(
+        &self,
+        incarnations: &[Origin],
+    ) -> Result<ControlResponse, ControlRefusal> {
+        let term = self.leader_term()?;
+        let quorum_read = self
+            .core
+            .read_with_timeout(LEADERSHIP_CHECK_TIMEOUT, |state| {
+                let incarnations = incarnations.iter().filter(|origin| {
+                    let member = state.view().member(origin.node);
+                    member.is_some_and(|member| {
+                        member.is_up() && member.incarnation == origin.incarnation
+                    })
+                });
+                (incarnations.copied().collect(), state.revision())
             });
-            (lives.copied().collect(), state.revision())
-        });
-        let (up, decided) = confirmed.await.map_err(undecided)?.value;
-        if self.term_of_mine()? != term {
-            return Err(undecided("the lead has changed meanwhile"));
+        let (up_incarnations, committed_revision) = quorum_read.await.map_err(unavailable)?.value;
+        if self.leader_term()? != term {
+            return Err(unavailable(
+                "the leader changed while the request was being served",
+            ));
         }
-        let lives = self.leases.renew(term, up, Instant::now());
-        Ok(ControlResponse::Renewed { lives, decided })
+        let incarnations = self.leases.renew(term, up_incarnations, Instant::now());
+        Ok(ControlResponse::LeasesRenewed {
+            incarnations,
+            committed: committed_revision,
+        })
     }
 
-    /// Whether this core leads in that term, by what a majority says now.
-    pub(crate) async fn leads_in(&self, term: u64) -> bool {
-        let confirmed = self.core.read_within(CONFIRM, |_| ()).await;
-        confirmed.is_ok() && self.term_of_mine().is_ok_and(|mine| mine == term)
+    /// Whether a majority confirms right now that this core is the leader in `term`.
+    pub(crate) async fn confirm_leadership(&self, term: u64) -> bool {
+        let quorum_read = self
+            .core
+            .read_with_timeout(LEADERSHIP_CHECK_TIMEOUT, |_| ())
+            .await;
+        quorum_read.is_ok()
+            && self
+                .leader_term()
+                .is_ok_and(|current_term| current_term == term)
     }
 
+    /// Returns this node's own status report.
     pub(crate) fn report(&self) -> NodeReport {
         let metrics = self.core.metrics();
-        let index =
-            |revision: Option<quorate_model::ids::Revision>| revision.map_or(0, |it| it.get());
+        let to_index = |revision: Option<quorate_model::ids::Revision>| {
+            revision.map_or(0, |revision| revision.get())
+        };
         NodeReport {
             node: metrics.node,
             name: self.name.clone(),
             role: metrics.role,
             term: metrics.term,
             leader: metrics.leader,
-            applied: index(metrics.applied),
-            last_log: index(metrics.last_log),
+            applied: to_index(metrics.applied),
+            last_log: to_index(metrics.last_log),
             version: self.version.clone(),
-            authority: self.authority.load(Relaxed),
-            trusted: self.trusted.load(Relaxed),
-            clients: (self.clients)(),
+            authority: self.signing_ca_serial.load(Relaxed),
+            trusted: self.newest_trusted_ca_serial.load(Relaxed),
+            clients: (self.client_count)(),
         }
     }
 
+    /// Starts the voluntary removal of `node`, unless that would lose the quorum. The leader cannot
+    /// remove itself: it is told to transfer leadership first.
     async fn leave(&self, node: NodeId) -> Result<ControlResponse, ControlRefusal> {
-        let tier = self.tier().await?;
-        let Some(member) = self.member(|member| member.id == node).await? else {
-            return Ok(ControlResponse::Gone);
+        let voter_health = self.voter_health().await?;
+        let Some(member) = self.find_member(|member| member.id == node).await? else {
+            return Ok(ControlResponse::Removed);
         };
         if member.retiring {
             return Ok(ControlResponse::Leaving);
         }
-        check_leave(&tier, node).map_err(not_allowed)?;
+        check_leave(&voter_health, node).map_err(not_allowed)?;
         if node == self.core.node() {
-            return Ok(ControlResponse::YouLead);
+            return Ok(ControlResponse::MustTransferLeader);
         }
         self.retire(node, node).await
     }
 
+    /// Starts the removal of an unreachable node. Refused if the node still responds, or if the
+    /// remaining cores lack a quorum for the cluster state or for a shard of the message log.
     pub(crate) async fn force_leave(
         &self,
         from: NodeId,
         name: &NodeName,
     ) -> Result<ControlResponse, ControlRefusal> {
-        let tier = self.tier().await?;
-        let Some(member) = self.member(|member| member.name == *name).await? else {
+        let voter_health = self.voter_health().await?;
+        let Some(member) = self.find_member(|member| member.name == *name).await? else {
             return Err(ControlRefusal::UnknownNode { name: name.clone() });
         };
-        let answers = member.id == self.core.node() || self.ask_report(member.id).await.is_some();
-        check_force_leave(&tier, member.id, answers).map_err(not_allowed)?;
-        let unled = match member.roles.is_core() {
-            true => shards::unled(self).await,
+        let is_reachable =
+            member.id == self.core.node() || self.fetch_report(member.id).await.is_some();
+        check_force_leave(&voter_health, member.id, is_reachable).map_err(not_allowed)?;
+        let leaderless_shards = match member.roles.is_core() {
+            true => shards::leaderless(self).await,
             false => Vec::new(),
         };
-        if !unled.is_empty() {
-            return Err(undecided(format_args!(
-                "the cores that answer are no majority for shards {unled:?} of the message log; \
-                 start those that do not first"
+        if !leaderless_shards.is_empty() {
+            return Err(unavailable(format_args!(
+                "message log shards {leaderless_shards:?} have no quorum among the reachable cores; \
+                 start the unreachable cores first"
             )));
         }
         self.retire(member.id, from).await
     }
 
+    /// Marks `node` as retiring in the cluster state. The leader's reconciler then removes it.
     async fn retire(
         &self,
         node: NodeId,
-        asked_by: NodeId,
+        requested_by: NodeId,
     ) -> Result<ControlResponse, ControlRefusal> {
-        if self.core.planted().is(Mutant::Clinging) {
+        if self.core.mutant().is(Mutant::IgnoreLeave) {
             return Ok(ControlResponse::Leaving);
         }
-        let command = Command::RetireMember { node, asked_by };
-        let committed = self.core.propose_within(command, COMMIT_TIMEOUT).await;
-        match committed.map_err(undecided)?.reply.granted() {
+        let command = Command::RetireMember { node, requested_by };
+        let committed = self
+            .core
+            .propose_with_timeout(command, COMMIT_TIMEOUT)
+            .await;
+        match committed.map_err(unavailable)?.reply.into_result() {
             Err(rejection) => Err(not_allowed(rejection)),
             Ok(_) => {
-                self.surroundings.reach(FaultPoint::LeaveMarked);
+                self.platform.fault_point(FaultPoint::LeaveMarked);
                 Ok(ControlResponse::Leaving)
             }
         }
     }
 
-    /// The voters, and which of them answer now.
-    pub(crate) async fn tier(&self) -> Result<VoterHealth, ControlRefusal> {
+    /// Probes the voters and returns which of them are reachable. Fails unless this core is the
+    /// leader.
+    pub(crate) async fn voter_health(&self) -> Result<VoterHealth, ControlRefusal> {
         let metrics = self.core.metrics();
         if metrics.role != Role::Leader {
             let leader = metrics.leader;
             return Err(ControlRefusal::NotLeader { leader });
         }
-        // Who is leaving already is as good as gone.
+        // Members that are already leaving do not count towards the quorum.
         let retiring: BTreeSet<NodeId> = self
             .core
             .read_stale(|state| {
@@ -341,44 +404,49 @@ impl ControlService {
             })
             .value;
         let voters: BTreeSet<NodeId> = metrics.voters.difference(&retiring).copied().collect();
-        let asked = voters.iter().map(|node| async move {
-            let answers = *node == metrics.node || self.ask_report(*node).await.is_some();
-            answers.then_some(*node)
+        let probes = voters.iter().map(|node| async move {
+            let is_reachable = *node == metrics.node || self.fetch_report(*node).await.is_some();
+            is_reachable.then_some(*node)
         });
-        let alive: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+        let alive: BTreeSet<NodeId> = join_all(probes).await.into_iter().flatten().collect();
         Ok(VoterHealth { voters, alive })
     }
 
-    async fn member(
+    /// Looks up a member with a linearizable read.
+    async fn find_member(
         &self,
-        is_it: impl Fn(&Member) -> bool,
+        predicate: impl Fn(&Member) -> bool,
     ) -> Result<Option<Member>, ControlRefusal> {
-        let read = self.core.read_within(COMMIT_TIMEOUT, |state| {
-            state.view().members().find(|member| is_it(member)).cloned()
+        let read = self.core.read_with_timeout(COMMIT_TIMEOUT, |state| {
+            state
+                .view()
+                .members()
+                .find(|member| predicate(member))
+                .cloned()
         });
-        Ok(read.await.map_err(undecided)?.value)
+        Ok(read.await.map_err(unavailable)?.value)
     }
 
-    /// What another node says of itself, if it answers soon.
-    pub(crate) async fn ask_report(&self, node: NodeId) -> Option<NodeReport> {
+    /// Fetches another node's status report. Returns `None` if it does not respond in time.
+    pub(crate) async fn fetch_report(&self, node: NodeId) -> Option<NodeReport> {
         let transport = self.transport.get()?;
-        match ask(transport, node, &ControlRequest::Report, REPORT_TIMEOUT).await {
+        match call(transport, node, &ControlRequest::Report, REPORT_TIMEOUT).await {
             Ok(ControlResponse::Report(report)) => Some(report),
             _ => None,
         }
     }
 }
 
-/// One question to one node.
-pub(crate) async fn ask(
+/// Sends one control request to `node` and decodes the response.
+pub(crate) async fn call(
     transport: &Transport,
     node: NodeId,
     request: &ControlRequest,
     timeout: Duration,
 ) -> Result<ControlResponse, String> {
-    let call = transport.call(node, Service::Control, request.encode().into(), timeout);
-    let answer = call.await.map_err(|error| error.to_string())?;
-    ControlResponse::decode(&answer).map_err(|error| error.to_string())
+    let pending_call = transport.call(node, Service::Control, request.encode().into(), timeout);
+    let response = pending_call.await.map_err(|error| error.to_string())?;
+    ControlResponse::decode(&response).map_err(|error| error.to_string())
 }
 
 fn not_allowed(reason: impl ToString) -> ControlRefusal {
@@ -387,8 +455,9 @@ fn not_allowed(reason: impl ToString) -> ControlRefusal {
     }
 }
 
-pub(crate) fn undecided(reason: impl ToString) -> ControlRefusal {
-    ControlRefusal::Undecided {
+/// Builds the refusal for a transient failure, such as a missing quorum. The caller may retry.
+pub(crate) fn unavailable(reason: impl ToString) -> ControlRefusal {
+    ControlRefusal::Unavailable {
         detail: reason.to_string(),
     }
 }

@@ -1,5 +1,7 @@
-//! What people ask a node about its cluster, and the changes that one command
-//! makes.
+//! The `CoreNode` methods behind the admin API: cluster status, membership history, message log
+//! statistics and join tokens.
+//!
+//! Status works without a quorum. History and token operations need one.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -28,29 +30,31 @@ use crate::node::core_node::CoreNode;
 use crate::raft::propose::proposer::ProposeError;
 use crate::raft::read::reader::ReadError;
 
-const ASK: Duration = Duration::from_secs(2);
-/// A cluster has many members, and a question may be a handshake.
-const ASKED_AT_ONCE: usize = 16;
-const FORMING: Duration = Duration::from_secs(3);
+const CONTROL_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limits parallel report requests: a cluster may be large, and each may need a TLS handshake.
+const MAX_CONCURRENT_REPORTS: usize = 16;
+/// How long a command waits for a newly started node to form its cluster.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The cluster as one of its nodes sees it.
 #[derive(Debug, Clone)]
 pub struct ClusterReport {
-    /// None until it is formed, or seen.
+    /// `None` until the cluster is formed and this node has applied that entry.
     pub cluster: Option<Cluster>,
     pub metrics: CoreMetrics,
     pub members: Vec<Member>,
-    /// What those nodes say of themselves that answer.
+    /// Status reports of the members that responded, including this node.
     pub reports: BTreeMap<NodeId, NodeReport>,
-    /// The newest authority.
-    pub authority: u32,
-    pub authorities: usize,
+    /// Serial of the newest CA.
+    pub newest_ca_serial: u32,
+    /// Number of trusted CAs; more than one during a rotation.
+    pub ca_count: usize,
 }
 
-/// Why a question was not answered, or a command did nothing.
+/// Why an admin query or command failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
-    #[error("this node is in no cluster")]
+    #[error("this node is not in a cluster")]
     NotInCluster,
     #[error("{0}")]
     Propose(#[from] ProposeError),
@@ -59,16 +63,16 @@ pub enum QueryError {
     #[error("{0}")]
     Rejected(Rejection),
     #[error(
-        "no answer in time: the cluster may have made the token {id}, or make it yet, and nobody \
-         has its secret"
+        "request timed out: the token {id}, whose secret is lost, may have been created or may \
+         still be created"
     )]
-    TokenUndecided { id: TokenId },
-    #[error("there is one certificate authority; no rotation is under way")]
+    TokenOutcomeUnknown { id: TokenId },
+    #[error("no CA rotation is in progress: there is one certificate authority")]
     NoRotation,
-    #[error("this node shows a certificate of your own authority, not of the cluster's")]
-    OwnPki,
+    #[error("this node uses a certificate from an external CA, which the cluster cannot rotate")]
+    ExternalCa,
     #[error("the old certificate authority is still needed by {nodes}")]
-    StillNeeded { nodes: String },
+    OldCaStillNeeded { nodes: String },
     #[error("{0}")]
     Internal(String),
 }
@@ -81,107 +85,114 @@ impl ClusterReport {
             .count()
     }
 
+    /// The size of a majority of the voters.
     pub fn voters_needed(&self) -> usize {
         self.metrics.voters.len() / 2 + 1
     }
 
-    /// Nobody can confirm what this node says.
+    /// Whether the report may be outdated, because no leader is known or no majority responded.
     pub fn is_stale(&self) -> bool {
         self.metrics.leader.is_none() || self.voters_alive() < self.voters_needed()
     }
 }
 
 impl CoreNode {
-    /// Answers without a quorum. None while the node is in no cluster.
+    /// Returns the cluster status from the local state and the members' reports. Works without a
+    /// quorum. Returns `None` if this node is not in a cluster.
     pub async fn status(&self) -> Option<ClusterReport> {
-        let life = self.inner.life()?;
-        let core = &life.core;
-        let seen = core.read_stale(|state| {
+        let active = self.inner.active_member()?;
+        let core = &active.core;
+        let local_read = core.read_stale(|state| {
             let members: Vec<Member> = state.view().members().cloned().collect();
-            let authority = state.authorities().last().map_or(0, |(serial, _)| serial);
-            let authorities = state.authorities().count();
+            let newest_ca_serial = state.authorities().last().map_or(0, |(serial, _)| serial);
+            let ca_count = state.authorities().count();
             (
                 state.view().cluster().cloned(),
                 members,
-                authority,
-                authorities,
+                newest_ca_serial,
+                ca_count,
             )
         });
-        let (cluster, members, authority, authorities) = seen.value;
-        let others = members.iter().map(|member| member.id);
-        let others: Vec<NodeId> = others.filter(|id| *id != life.node).collect();
-        let asked = others.into_iter().map(|node| {
-            let control = Arc::clone(&life.control);
-            async move { Some((node, control.ask_report(node).await?)) }
+        let (cluster, members, newest_ca_serial, ca_count) = local_read.value;
+        let peers = members.iter().map(|member| member.id);
+        let peers: Vec<NodeId> = peers.filter(|id| *id != active.node).collect();
+        let requests = peers.into_iter().map(|node| {
+            let control = Arc::clone(&active.control);
+            async move { Some((node, control.fetch_report(node).await?)) }
         });
-        let asked = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
-        let mut reports: BTreeMap<_, _> = asked.filter_map(ready).collect().await;
-        reports.insert(life.node, life.control.report());
+        let requests = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REPORTS);
+        let mut reports: BTreeMap<_, _> = requests.filter_map(ready).collect().await;
+        reports.insert(active.node, active.control.report());
         Some(ClusterReport {
             cluster,
             metrics: core.metrics(),
             members,
             reports,
-            authority,
-            authorities,
+            newest_ca_serial,
+            ca_count,
         })
     }
 
-    /// With all that the cluster had decided when it was asked for; needs a quorum.
+    /// Like `status`, but reflects everything committed before the call. Needs a quorum.
     pub(crate) async fn confirmed_status(&self) -> Result<ClusterReport, QueryError> {
-        let life = self.inner.life().ok_or(QueryError::NotInCluster)?;
-        life.core
-            .read_within(self.timing().query_timeout, |_| ())
+        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
+        active
+            .core
+            .read_with_timeout(self.timing().query_timeout, |_| ())
             .await?;
         self.status().await.ok_or(QueryError::NotInCluster)
     }
 
-    /// The messages that each shard of the message log keeps here for sessions, and their bytes.
-    pub fn held_messages(&self) -> Vec<(Range<Offset>, u64)> {
-        let life = self.inner.life();
-        let shards = life.map_or_else(Vec::new, |life| life.shards.all());
-        let held = shards
+    /// For each shard of the message log, the offsets stored on this core and their size in bytes.
+    pub fn message_log_usage(&self) -> Vec<(Range<Offset>, u64)> {
+        let active = self.inner.active_member();
+        let shards = active.map_or_else(Vec::new, |active| active.shards.all());
+        let usage = shards
             .iter()
-            .map(|shard| (shard.held(), shard.held_bytes()));
-        held.collect()
+            .map(|shard| (shard.retained(), shard.retained_bytes()));
+        usage.collect()
     }
 
-    /// How many messages this node has had sessions lose, since too much waited for their clients.
+    /// Number of messages that this node has dropped from sessions that exceeded their backlog
+    /// quota.
     pub fn dropped_messages(&self) -> u64 {
-        let life = self.inner.life();
-        life.map_or(0, |life| life.shards.dropped.load(Relaxed))
+        let active = self.inner.active_member();
+        active.map_or(0, |active| active.shards.dropped.load(Relaxed))
     }
 
-    /// This node's part in each shard of the message log; nothing while they are not open.
+    /// Raft metrics of this core's replica of each message log shard. Empty until the shards are
+    /// open.
     pub fn shards(&self) -> Vec<CoreMetrics> {
-        let life = self.inner.life();
-        let shards = life.map_or_else(Vec::new, |life| life.shards.all());
+        let active = self.inner.active_member();
+        let shards = active.map_or_else(Vec::new, |active| active.shards.all());
         shards.iter().map(|shard| shard.replica.metrics()).collect()
     }
 
-    /// The membership log, the oldest first.
+    /// Returns the last `limit` membership events, oldest first.
     pub async fn history(&self, limit: usize) -> Result<Vec<(Revision, Event)>, QueryError> {
-        let life = self.inner.life().ok_or(QueryError::NotInCluster)?;
-        let events = life.core.read_within(self.timing().query_timeout, |state| {
-            let all = state.events().count();
-            let skipped = all.saturating_sub(limit);
-            let events = state.events().skip(skipped);
-            events
-                .map(|(revision, event)| (revision, event.clone()))
-                .collect()
-        });
+        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
+        let events = active
+            .core
+            .read_with_timeout(self.timing().query_timeout, |state| {
+                let total = state.events().count();
+                let skipped = total.saturating_sub(limit);
+                let events = state.events().skip(skipped);
+                events
+                    .map(|(revision, event)| (revision, event.clone()))
+                    .collect()
+            });
         Ok(events.await?.value)
     }
 
-    /// Makes a token that lets a node join, and says until when.
+    /// Creates a token with which a node can join, and returns it with its expiry time.
     pub async fn create_token(
         &self,
         role: TokenRole,
         lifetime: Duration,
     ) -> Result<(JoinToken, Timestamp), QueryError> {
-        let life = self.inner.life().ok_or(QueryError::NotInCluster)?;
-        let authority = self.token_authority()?;
-        let token = JoinToken::make(role, authority).map_err(internal)?;
+        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
+        let ca_fingerprint = self.token_ca_fingerprint()?;
+        let token = JoinToken::generate(role, ca_fingerprint).map_err(internal)?;
         let command = Command::CreateToken {
             id: token.id,
             role,
@@ -191,101 +202,113 @@ impl CoreNode {
         let id = token.id;
         self.propose(command).await.map_err(|error| match error {
             QueryError::Propose(ProposeError::Timeout | ProposeError::Stopped) => {
-                QueryError::TokenUndecided { id }
+                QueryError::TokenOutcomeUnknown { id }
             }
             other => other,
         })?;
-        let expires = life.core.read_within(self.timing().query_timeout, |state| {
-            state.token(id).map(|it| it.expires)
-        });
+        let expires = active
+            .core
+            .read_with_timeout(self.timing().query_timeout, |state| {
+                state.token(id).map(|token| token.expires)
+            });
         let expires = expires.await;
         let expires = expires
-            .map_err(|_| QueryError::TokenUndecided { id })?
+            .map_err(|_| QueryError::TokenOutcomeUnknown { id })?
             .value;
-        let expires = expires.ok_or_else(|| internal("the token was revoked in this moment"))?;
+        let expires = expires
+            .ok_or_else(|| internal("the token was revoked immediately after its creation"))?;
         Ok((token, expires))
     }
 
-    /// What a joiner is to find behind the certificate of whoever it asks.
-    fn token_authority(&self) -> Result<CaFingerprint, QueryError> {
-        if let Some(own) = &self.inner.world.settings.pki {
-            let trusted = own.trusted().first();
+    /// The CA fingerprint to embed in a join token. The joining node uses it to verify the
+    /// certificate of the core that it contacts.
+    fn token_ca_fingerprint(&self) -> Result<CaFingerprint, QueryError> {
+        if let Some(external_credentials) = &self.inner.context.settings.pki {
+            let trusted = external_credentials.trusted().first();
             return trusted
-                .map(CaFingerprint::of)
-                .ok_or_else(|| internal("no authority is trusted"));
+                .map(CaFingerprint::from_certificate)
+                .ok_or_else(|| internal("no certificate authority is trusted"));
         }
-        // Of the authority that signed what this node shows.
+        // The first CA in the list is the one that signed this node's certificate.
         let identity = self.inner.identity();
         let membership = identity.membership().ok_or(QueryError::NotInCluster)?;
         let signer = membership.credentials.authorities.first();
-        let signer = signer.map(|(_, certificate)| CaFingerprint::of(&certificate[..].into()));
-        signer.ok_or_else(|| internal("no authority is trusted"))
+        let signer =
+            signer.map(|(_, certificate)| CaFingerprint::from_certificate(&certificate[..].into()));
+        signer.ok_or_else(|| internal("no certificate authority is trusted"))
     }
 
-    /// One question to one member, which may be this node.
-    pub async fn ask(
+    /// Sends one control request to a member, which may be this node.
+    pub async fn call_member(
         &self,
         node: NodeId,
         request: ControlRequest,
     ) -> Result<ControlResponse, String> {
-        let life = self.inner.life().ok_or("this node is in no cluster")?;
-        if node == life.node {
-            let answer = life.control.serve(node, request).await;
-            return answer.map_err(|refusal| refusal.to_string());
+        let active = self
+            .inner
+            .active_member()
+            .ok_or("this node is not in a cluster")?;
+        if node == active.node {
+            let response = active.control.serve(node, request).await;
+            return response.map_err(|refusal| refusal.to_string());
         }
-        let transport = life.control.transport.get();
-        let transport = transport.ok_or("this node has just started")?;
-        control::ask(transport, node, &request, ASK).await
+        let transport = active.control.transport.get();
+        let transport = transport.ok_or("this node is still starting")?;
+        control::call(transport, node, &request, CONTROL_CALL_TIMEOUT).await
     }
 
-    /// The tokens, with the names of who made and who used them, at the time that
-    /// is returned beside them.
+    /// Returns the current time, against which to compare expiry times, and all join tokens.
     pub async fn tokens(&self) -> Result<(Timestamp, Vec<(TokenId, Token)>), QueryError> {
-        let life = self.inner.life().ok_or(QueryError::NotInCluster)?;
-        let tokens = life.core.read_within(self.timing().query_timeout, |state| {
-            state
-                .tokens()
-                .map(|(id, token)| (id, token.clone()))
-                .collect()
-        });
-        Ok((self.inner.world.clock.now(), tokens.await?.value))
+        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
+        let tokens = active
+            .core
+            .read_with_timeout(self.timing().query_timeout, |state| {
+                state
+                    .tokens()
+                    .map(|(id, token)| (id, token.clone()))
+                    .collect()
+            });
+        Ok((self.inner.context.clock.now(), tokens.await?.value))
     }
 
     pub async fn revoke_token(&self, id: TokenId) -> Result<(), QueryError> {
         self.propose(Command::RevokeToken { id }).await
     }
 
-    /// The name of a member, while it is one.
-    pub fn name_of(&self, node: NodeId) -> Option<String> {
-        let life = self.inner.life()?;
-        life.core
-            .read_stale(|state| names::name_of(state, node))
+    /// Returns the name of `node`, or `None` if it is not a member.
+    pub fn member_name(&self, node: NodeId) -> Option<String> {
+        let active = self.inner.active_member()?;
+        active
+            .core
+            .read_stale(|state| names::member_name(state, node))
             .value
     }
 
-    /// A node that has just been started forms its cluster within moments; who
-    /// asks for something meanwhile need not ask again.
-    async fn wait_formed(&self, life: &ActiveMember) {
-        let until = Instant::now() + FORMING;
+    /// Waits briefly for a newly started node to form its cluster, so that a command issued right
+    /// after startup does not have to be retried.
+    async fn wait_formed(&self, active: &ActiveMember) {
+        let deadline = Instant::now() + FORMATION_TIMEOUT;
         let is_formed = || {
-            life.core
+            active
+                .core
                 .read_stale(|state| state.view().cluster().is_some())
                 .value
         };
-        while !is_formed() && Instant::now() < until {
-            tokio::time::sleep(FORMING / 100).await;
+        while !is_formed() && Instant::now() < deadline {
+            tokio::time::sleep(FORMATION_TIMEOUT / 100).await;
         }
     }
 
+    /// Proposes `command` and waits until it is applied. A rejection is returned as an error.
     pub(crate) async fn propose(&self, command: Command) -> Result<(), QueryError> {
-        let life = self.inner.life().ok_or(QueryError::NotInCluster)?;
-        self.wait_formed(&life).await;
-        match life
+        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
+        self.wait_formed(&active).await;
+        match active
             .core
-            .propose_within(command, self.timing().query_timeout)
+            .propose_with_timeout(command, self.timing().query_timeout)
             .await?
             .reply
-            .granted()
+            .into_result()
         {
             Err(rejection) => Err(QueryError::Rejected(rejection)),
             Ok(_) => Ok(()),

@@ -1,4 +1,9 @@
-//! A core that is in no cluster looks for others, and does what the rules say.
+//! The bootstrap task: probes the discovered cores until this core joins or forms a cluster.
+//!
+//! `BootstrapState` decides each step; this module does the I/O. To avoid forming two clusters,
+//! each core durably *promises* to one *founder*, which needs promises from the expected number of
+//! cores. Once this core is a member, the task warns about other clusters of the same name and
+//! rediscovers member addresses while there is no leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,482 +20,529 @@ use crate::bootstrap::mode::BootstrapDiscovery;
 use crate::bootstrap::startup::{founding_membership, new_node_id};
 use crate::membership::join::JoinOptions;
 use crate::node::active_member::ActiveMember;
-use crate::node::core_node::{CoreNode, Inner};
+use crate::node::core_node::{CoreNode, NodeInner};
 use crate::node::error::NodeError;
 use crate::node::identity::{Candidacy, MembershipState};
 use crate::node::platform::{DiskError, FaultPoint};
 
-/// Between two rounds.
-const PAUSE: Duration = Duration::from_millis(500);
-/// While there is nothing to look for.
-const IDLE: Duration = Duration::from_millis(200);
-/// After somebody outside the cluster has said no.
-const REFUSED: Duration = Duration::from_secs(5);
-/// After joins that came to nothing.
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// Between the first two looks of a member at the others, who may be on their way into the cluster. The
-/// pause doubles from then on.
-const LOOK_SOON: Duration = Duration::from_secs(2);
-/// Two clusters of one name are a mistake that somebody has made, and no emergency.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// An election takes less.
-const LEADERLESS: Duration = Duration::from_secs(5);
-const ASKED_AT_ONCE: usize = 128;
+/// Delay between two probe rounds.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Polling interval while there is nothing to probe.
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+/// Delay after the discovery backend failed or refused to register the new cluster.
+const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Upper limit of the backoff between failed joins.
+const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(30);
+/// Initial interval between a member's checks for a duplicate cluster. It is short because other
+/// cores may still be joining, and doubles after each check.
+const MIN_DUPLICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Two clusters with one name are an operator error, not an emergency, so rare checks suffice.
+const MAX_DUPLICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Time without a leader after which member addresses are rediscovered. Longer than an election.
+const REDISCOVERY_DELAY: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_PROBES: usize = 128;
 
-/// What came of asking at one address.
+/// An address and the result of probing it.
 pub type ProbeOutcome = (String, Result<ProbeResponse, ProbeError>);
 
-/// What a node knows of others.
+/// The progress of bootstrap, as shown to operators.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BootstrapStatus {
-    pub met: Vec<ProbeOutcome>,
-    /// Why it is in no cluster yet.
-    pub waits_for: Option<String>,
+    /// Results of the last probe round.
+    pub probes: Vec<ProbeOutcome>,
+    /// Why this node is not in a cluster yet.
+    pub waiting_for: Option<String>,
 }
 
 pub(crate) struct Bootstrapper {
-    inner: Arc<Inner>,
-    lookout: Arc<dyn BootstrapDiscovery>,
-    forming: Option<BootstrapState>,
-    began: Instant,
-    /// Joins that this node has begun since it was last in a cluster.
-    joins: u32,
-    told: Option<String>,
-    /// As a member.
-    without_leader: Option<Instant>,
-    /// When it has last looked, as a member, whether there is another cluster, and for how long that is
-    /// enough.
-    compared: Option<(Instant, Duration)>,
+    inner: Arc<NodeInner>,
+    discovery: Arc<dyn BootstrapDiscovery>,
+    state: Option<BootstrapState>,
+    started_at: Instant,
+    /// Join attempts since this node was last in a cluster.
+    join_attempts: u32,
+    last_logged_reason: Option<String>,
+    /// Since when this node, as a member, has had no leader.
+    leaderless_since: Option<Instant>,
+    /// When this member last checked for a duplicate cluster, and the interval until the next
+    /// check.
+    last_duplicate_check: Option<(Instant, Duration)>,
 }
 
-/// Runs until the node stops.
-pub(crate) async fn run(inner: Arc<Inner>, lookout: Arc<dyn BootstrapDiscovery>) {
-    let mut seeking = Bootstrapper {
+/// Runs the bootstrap task until the node stops.
+pub(crate) async fn run(inner: Arc<NodeInner>, discovery: Arc<dyn BootstrapDiscovery>) {
+    let mut bootstrapper = Bootstrapper {
         inner: Arc::clone(&inner),
-        lookout,
-        forming: None,
-        began: Instant::now(),
-        joins: 0,
-        told: None,
-        without_leader: None,
-        compared: None,
+        discovery,
+        state: None,
+        started_at: Instant::now(),
+        join_attempts: 0,
+        last_logged_reason: None,
+        leaderless_since: None,
+        last_duplicate_check: None,
     };
-    let seek = async {
+    let probe_loop = async {
         loop {
-            let pause = seeking.look().await;
-            tokio::time::sleep(pause).await;
+            let delay = bootstrapper.run_round().await;
+            tokio::time::sleep(delay).await;
         }
     };
     tokio::select! {
         biased;
         () = inner.stopping() => {}
-        () = seek => {}
+        () = probe_loop => {}
     }
 }
 
 impl CoreNode {
-    /// Whom this node has met where its discovery leads.
-    pub fn sought(&self) -> BootstrapStatus {
-        self.inner.sought.borrow().clone()
+    /// Returns the latest probe results and what bootstrap is waiting for.
+    pub fn bootstrap_status(&self) -> BootstrapStatus {
+        self.inner.bootstrap_status.borrow().clone()
     }
 
-    /// A node that has left its cluster looks for one again, as at its first start. Nothing
-    /// changes for others.
-    pub async fn seek_again(&self) -> Result<(), DiskError> {
+    /// Makes a node that has left its cluster look for a cluster to join again. Does nothing in any
+    /// other state, or if discovery is not configured.
+    pub async fn restart_bootstrap(&self) -> Result<(), DiskError> {
         let inner = &self.inner;
-        if inner.world.settings.beginning.lookout().is_none() {
+        if inner.context.settings.bootstrap_mode.discovery().is_none() {
             return Ok(());
         }
-        let node = new_node_id(&inner.world);
-        let founder_name = inner.world.settings.name.clone();
-        let changed = inner.change(move |identity| {
-            if let MembershipState::Out { claims, .. } = &identity.standing
-                && identity.joining.is_none()
+        let node = new_node_id(&inner.context);
+        let founder_name = inner.context.settings.name.clone();
+        let update = inner.update_identity(move |identity| {
+            if let MembershipState::Removed {
+                claimed_cluster, ..
+            } = &identity.state
+                && identity.pending_join.is_none()
             {
-                let promise = claims.map(|cluster| BootstrapPromise {
+                let promise = claimed_cluster.map(|cluster| BootstrapPromise {
                     founder: node,
                     founder_name,
                     cluster,
                 });
-                identity.standing = MembershipState::Waiting(Candidacy {
+                identity.state = MembershipState::Bootstrapping(Candidacy {
                     node,
-                    only_joins: true,
+                    is_join_only: true,
                     promise,
                     has_claimed: false,
                 });
             }
         });
-        changed.await
+        update.await
     }
 }
 
 impl Bootstrapper {
-    /// One round; how long to wait for the next.
-    async fn look(&mut self) -> Duration {
+    /// Runs one round and returns the delay before the next.
+    async fn run_round(&mut self) -> Duration {
         let identity = self.inner.identity();
-        let candidacy = match identity.standing {
-            _ if identity.joining.is_some() => return IDLE,
-            MembershipState::Waiting(candidacy) => candidacy,
-            MembershipState::In(membership) => {
-                self.joins = 0;
-                self.arrive();
-                return self.look_after_members(membership.cluster).await;
+        let candidacy = match identity.state {
+            _ if identity.pending_join.is_some() => return IDLE_INTERVAL,
+            MembershipState::Bootstrapping(candidacy) => candidacy,
+            MembershipState::InCluster(membership) => {
+                self.join_attempts = 0;
+                self.clear_wait_reason();
+                return self.run_member_round(membership.cluster).await;
             }
-            MembershipState::Fresh | MembershipState::Out { .. } => {
-                self.tell(BootstrapStatus::default());
-                return IDLE;
+            MembershipState::Fresh | MembershipState::Removed { .. } => {
+                self.publish_status(BootstrapStatus::default());
+                return IDLE_INTERVAL;
             }
         };
-        if let Err(error) = self.inner.open_lobby().await {
+        if let Err(error) = self.inner.start_bootstrap_server().await {
             self.inner.fail(error.to_string());
-            return IDLE;
+            return IDLE_INTERVAL;
         }
-        self.compared = None;
-        let Some(places) = self.lookout.places().borrow().clone() else {
-            self.tell(BootstrapStatus::default());
-            return IDLE;
+        self.last_duplicate_check = None;
+        let Some(addresses) = self.discovery.addresses().borrow().clone() else {
+            self.publish_status(BootstrapStatus::default());
+            return IDLE_INTERVAL;
         };
-        let met = self.meet_all(places, None).await;
-        let step = self.decide(candidacy, &met);
-        if !matches!(self.inner.identity().standing, MembershipState::Waiting(_)) {
-            return IDLE;
+        let probes = self.probe_all(addresses, None).await;
+        let action = self.decide(candidacy, &probes);
+        if !matches!(
+            self.inner.identity().state,
+            MembershipState::Bootstrapping(_)
+        ) {
+            return IDLE_INTERVAL;
         }
-        let waits_for = match &step {
-            BootstrapAction::Wait(waiting) => Some(in_words(waiting, &met)),
-            // Why it is still outside, if it has tried.
-            BootstrapAction::Join(_) => self.refused_join(),
-            // It may have been refused before, and be so again.
-            BootstrapAction::Form => self.told.clone(),
+        let waiting_for = match &action {
+            BootstrapAction::Wait(reason) => Some(describe_wait_reason(reason, &probes)),
+            // Report why the previous join failed, if there was one.
+            BootstrapAction::Join(_) => self.last_join_error(),
+            // Keep the previous reason: a claim that was refused may be refused again.
+            BootstrapAction::Form => self.last_logged_reason.clone(),
             _ => None,
         };
-        self.tell(BootstrapStatus {
-            met: met.clone(),
-            waits_for,
+        self.publish_status(BootstrapStatus {
+            probes: probes.clone(),
+            waiting_for,
         });
-        match self.take(step, &met).await {
-            Ok(pause) => pause,
+        match self.execute(action, &probes).await {
+            Ok(delay) => delay,
             Err(error) => {
                 self.inner.fail(error.to_string());
-                IDLE
+                IDLE_INTERVAL
             }
         }
     }
 
-    fn refused_join(&self) -> Option<String> {
-        let work = self.inner.work.borrow();
-        let outcome = work.as_ref()?.outcome.as_ref()?;
+    fn last_join_error(&self) -> Option<String> {
+        let operation = self.inner.operation.borrow();
+        let outcome = operation.as_ref()?.outcome.as_ref()?;
         outcome.as_ref().err().map(ToString::to_string)
     }
 
-    /// Somebody may have formed another cluster by hand.
-    async fn look_for_rivals(&mut self, cluster: ClusterId) {
-        let places = self.lookout.places().borrow().clone();
+    /// Warns if a discovered core belongs to a different cluster of the same name, which an
+    /// operator may have formed manually.
+    async fn check_for_duplicate_cluster(&mut self, cluster: ClusterId) {
+        let addresses = self.discovery.addresses().borrow().clone();
         let is_due = self
-            .compared
-            .is_none_or(|(at, pause)| at.elapsed() >= pause);
-        let Some(places) = places.filter(|_| is_due) else {
+            .last_duplicate_check
+            .is_none_or(|(checked_at, interval)| checked_at.elapsed() >= interval);
+        let Some(addresses) = addresses.filter(|_| is_due) else {
             return;
         };
-        let longer = |(_, pause): (Instant, Duration)| LOOK_AGAIN.min(pause * 2);
-        self.compared = Some((Instant::now(), self.compared.map_or(LOOK_SOON, longer)));
-        let met = self.meet_all(places, None).await;
-        for (address, met) in &met {
-            let other = met.as_ref().ok().and_then(|sighting| sighting.cluster);
-            if let Some(other) = other.filter(|other| *other != cluster) {
+        let next_interval =
+            |(_, interval): (Instant, Duration)| MAX_DUPLICATE_CHECK_INTERVAL.min(interval * 2);
+        self.last_duplicate_check = Some((
+            Instant::now(),
+            self.last_duplicate_check
+                .map_or(MIN_DUPLICATE_CHECK_INTERVAL, next_interval),
+        ));
+        let probes = self.probe_all(addresses, None).await;
+        for (address, result) in &probes {
+            let other_cluster = result.as_ref().ok().and_then(|response| response.cluster);
+            if let Some(other_cluster) =
+                other_cluster.filter(|other_cluster| *other_cluster != cluster)
+            {
                 tracing::warn!(
-                    %address, id = %other, own = %cluster,
-                    "there is another cluster of this name; have the cores of one leave it, or stop them"
+                    %address, other_cluster_id = %other_cluster, cluster_id = %cluster,
+                    "found a second cluster with the same name; stop the cores of one cluster or \
+                     make them leave it"
                 );
             }
         }
-        self.tell(BootstrapStatus {
-            met,
-            waits_for: None,
+        self.publish_status(BootstrapStatus {
+            probes,
+            waiting_for: None,
         });
     }
 
-    /// The others may all have moved since this node last heard of them.
-    async fn look_after_members(&mut self, cluster: ClusterId) -> Duration {
-        let life = self.inner.life();
-        let has_leader = |life: &Arc<ActiveMember>| life.core.metrics().leader.is_some();
-        let Some(life) = life.filter(|life| !has_leader(life)) else {
-            self.without_leader = None;
-            self.look_for_rivals(cluster).await;
-            return IDLE;
+    /// Runs one round as a member. After a while without a leader, rediscovers the other members,
+    /// because all their addresses may have changed.
+    async fn run_member_round(&mut self, cluster: ClusterId) -> Duration {
+        let active = self.inner.active_member();
+        let has_leader = |active: &Arc<ActiveMember>| active.core.metrics().leader.is_some();
+        let Some(active) = active.filter(|active| !has_leader(active)) else {
+            self.leaderless_since = None;
+            self.check_for_duplicate_cluster(cluster).await;
+            return IDLE_INTERVAL;
         };
-        let since = *self.without_leader.get_or_insert_with(Instant::now);
-        let places = self.lookout.places().borrow().clone();
-        if let Some(places) = places
-            && since.elapsed() >= LEADERLESS
+        let since = *self.leaderless_since.get_or_insert_with(Instant::now);
+        let addresses = self.discovery.addresses().borrow().clone();
+        if let Some(addresses) = addresses
+            && since.elapsed() >= REDISCOVERY_DELAY
         {
-            let world = &self.inner.world;
+            let context = &self.inner.context;
             find_members(
-                &world.settings.environment,
-                &world.settings.transport,
-                || world.surroundings.bind_for_visit(),
-                self.others(places),
+                &context.settings.environment,
+                &context.settings.transport,
+                || context.platform.bind_for_join(),
+                self.without_own_addresses(addresses),
                 cluster,
-                &life.directory,
+                &active.directory,
             )
             .await;
-            return LEADERLESS;
+            return REDISCOVERY_DELAY;
         }
-        IDLE
+        IDLE_INTERVAL
     }
 
-    fn others(&self, mut places: Vec<String>) -> Vec<String> {
-        let own = &self.inner.world.settings.advertise;
-        places.retain(|place| !own.contains(place));
-        places
+    fn without_own_addresses(&self, mut addresses: Vec<String>) -> Vec<String> {
+        let own_addresses = &self.inner.context.settings.advertise;
+        addresses.retain(|address| !own_addresses.contains(address));
+        addresses
     }
 
-    /// `began` is how this node stood when it began to ask.
-    fn decide(&mut self, began: Candidacy, met: &[ProbeOutcome]) -> BootstrapAction {
-        let (node, began_with) = (began.node, began.promise);
-        let expects = self.lookout.expects().filter(|_| !began.only_joins);
-        let kept = self.forming.take();
-        let kept = kept.filter(|kept| kept.is_of(node, expects));
-        let make = || {
-            let settings = &self.inner.world.settings;
+    /// Chooses the next action. `candidacy` is this node's state from before the probes were sent.
+    fn decide(&mut self, candidacy: Candidacy, probes: &[ProbeOutcome]) -> BootstrapAction {
+        let (node, initial_promise) = (candidacy.node, candidacy.promise);
+        let expected_cores = self
+            .discovery
+            .expected_cores()
+            .filter(|_| !candidacy.is_join_only);
+        let previous = self.state.take();
+        let previous = previous.filter(|previous| previous.is_configured_for(node, expected_cores));
+        let new_state = || {
+            let settings = &self.inner.context.settings;
             BootstrapState::new(
                 node,
                 settings.name.clone(),
-                expects,
+                expected_cores,
                 &settings.timing,
-                settings.planted,
+                settings.mutant,
             )
         };
-        let forming = self.forming.insert(kept.unwrap_or_else(make));
-        let silent = met
+        let state = self.state.insert(previous.unwrap_or_else(new_state));
+        let unreachable = probes
             .iter()
-            .filter_map(|(address, met)| match met.as_ref().err()? {
-                error if error.is_foreign() => None,
-                ProbeError::Visit(JoinConnectionError::NobodyAnswers { tried }) => Some(format!(
-                    "{tried}; start that core, which may have a cluster, or correct the address"
+            .filter_map(|(address, result)| match result.as_ref().err()? {
+                error if error.is_ignorable() => None,
+                ProbeError::Connection(JoinConnectionError::Unreachable { attempts: tried }) => Some(format!(
+                    "{tried}; start that core, which may already be in a cluster, or correct the \
+                     address"
                 )),
                 error => Some(format!("{address}: {error}")),
             });
         let round = ProbeRound {
-            began_with,
-            seen: met.iter().filter_map(|(_, it)| it.clone().ok()).collect(),
-            silent: silent.collect(),
+            promise_at_start: initial_promise,
+            responses: probes
+                .iter()
+                .filter_map(|(_, result)| result.clone().ok())
+                .collect(),
+            failures: unreachable.collect(),
         };
-        let now_ms = self.began.elapsed().as_millis() as u64;
-        let promise = promise_of(&self.inner);
-        match forming.step(now_ms, promise.as_ref(), &round) {
-            // It had enough promises once, and they hold, whether those who gave them are seen or not.
-            BootstrapAction::Release | BootstrapAction::Wait(WaitReason::ForCores { .. })
+        let now_ms = self.started_at.elapsed().as_millis() as u64;
+        let promise = stored_promise(&self.inner);
+        match state.step(now_ms, promise.as_ref(), &round) {
+            // This node claims a cluster only once it has enough promises. They still hold even if
+            // the cores that gave them are no longer discovered.
+            BootstrapAction::ReleasePromise
+            | BootstrapAction::Wait(WaitReason::TooFewCores { .. })
                 if self.has_claimed() =>
             {
                 BootstrapAction::Form
             }
-            step => step,
+            action => action,
         }
     }
 
+    /// Whether this node may already have registered its cluster with the discovery backend.
     fn has_claimed(&self) -> bool {
-        let standing = self.inner.identity().standing;
-        matches!(standing, MembershipState::Waiting(candidacy) if candidacy.has_claimed)
+        let state = self.inner.identity().state;
+        matches!(state, MembershipState::Bootstrapping(candidacy) if candidacy.has_claimed)
     }
 
-    async fn take(
+    /// Executes `action` and returns the delay before the next round.
+    async fn execute(
         &mut self,
-        step: BootstrapAction,
-        met: &[ProbeOutcome],
+        action: BootstrapAction,
+        probes: &[ProbeOutcome],
     ) -> Result<Duration, NodeError> {
-        match step {
+        match action {
             BootstrapAction::Wait(_) => {}
-            BootstrapAction::Join(cluster) => return self.join(cluster, met).await,
+            BootstrapAction::Join(cluster) => return self.join(cluster, probes).await,
             BootstrapAction::Propose => {
-                self.inner.propose().await?;
+                self.inner.promise_to_self().await?;
                 return Ok(Duration::ZERO);
             }
-            BootstrapAction::Ask(nodes) => {
-                self.ask(&nodes, met).await;
+            BootstrapAction::RequestPromises(nodes) => {
+                self.request_promises(&nodes, probes).await;
                 return Ok(Duration::ZERO);
             }
-            BootstrapAction::Release => self.release().await?,
-            BootstrapAction::Form => return self.form(met).await,
+            BootstrapAction::ReleasePromise => self.release_promise().await?,
+            BootstrapAction::Form => return self.form_cluster(probes).await,
         }
-        Ok(PAUSE)
+        Ok(PROBE_INTERVAL)
     }
 
-    /// What they answer, the next round sees.
-    async fn ask(&self, nodes: &[NodeId], met: &[ProbeOutcome]) {
-        let Some(promise) = promise_of(&self.inner) else {
+    /// Asks `nodes` to promise to this node's cluster. The next probe round shows whether they did.
+    async fn request_promises(&self, nodes: &[NodeId], probes: &[ProbeOutcome]) {
+        let Some(promise) = stored_promise(&self.inner) else {
             return;
         };
-        let is_asked =
-            |met: &&ProbeOutcome| met.1.as_ref().is_ok_and(|it| nodes.contains(&it.node));
-        let places = met.iter().filter(is_asked);
-        let places = places.map(|(address, _)| address.clone()).collect();
-        self.meet_all(places, Some(promise)).await;
+        let is_target = |probe: &&ProbeOutcome| {
+            probe
+                .1
+                .as_ref()
+                .is_ok_and(|response| nodes.contains(&response.node))
+        };
+        let addresses = probes.iter().filter(is_target);
+        let addresses = addresses.map(|(address, _)| address.clone()).collect();
+        self.probe_all(addresses, Some(promise)).await;
     }
 
-    async fn release(&self) -> Result<(), NodeError> {
-        // Somebody may be having it form the cluster that it has promised.
-        let _changing = self.inner.changing.lock().await;
-        let held = promise_of(&self.inner);
-        let released = self.inner.change(|identity| {
-            if let MembershipState::Waiting(candidacy) = &mut identity.standing
-                && candidacy.promise == held
+    /// Withdraws this node's promise.
+    async fn release_promise(&self) -> Result<(), NodeError> {
+        // A concurrent `quorate node init` may be forming the promised cluster.
+        let _membership_guard = self.inner.membership_lock.lock().await;
+        let current_promise = stored_promise(&self.inner);
+        let update = self.inner.update_identity(|identity| {
+            if let MembershipState::Bootstrapping(candidacy) = &mut identity.state
+                && candidacy.promise == current_promise
             {
                 candidacy.promise = None;
             }
         });
-        Ok(released.await?)
+        Ok(update.await?)
     }
 
-    async fn form(&mut self, met: &[ProbeOutcome]) -> Result<Duration, NodeError> {
-        let Some(promise) = promise_of(&self.inner) else {
-            return Ok(PAUSE);
+    /// Claims the promised cluster with the discovery backend, persists the membership and starts
+    /// the node as its founder.
+    async fn form_cluster(&mut self, probes: &[ProbeOutcome]) -> Result<Duration, NodeError> {
+        let Some(promise) = stored_promise(&self.inner) else {
+            return Ok(PROBE_INTERVAL);
         };
-        let reach = |point| self.inner.world.surroundings.reach(point);
-        reach(FaultPoint::FormingAgreed);
-        let claimed = self.inner.claim(&*self.lookout, promise.cluster).await?;
-        if let Err(why) = claimed {
-            self.tell(BootstrapStatus {
-                met: met.to_vec(),
-                waits_for: Some(why),
+        let fault_point = |point| self.inner.context.platform.fault_point(point);
+        fault_point(FaultPoint::FormingAgreed);
+        let claim_result = self
+            .inner
+            .claim_cluster(&*self.discovery, promise.cluster)
+            .await?;
+        if let Err(reason) = claim_result {
+            self.publish_status(BootstrapStatus {
+                probes: probes.to_vec(),
+                waiting_for: Some(reason),
             });
-            return Ok(REFUSED);
+            return Ok(CLAIM_RETRY_DELAY);
         }
-        reach(FaultPoint::FormingClaimed);
+        fault_point(FaultPoint::FormingClaimed);
         let inner = &self.inner;
-        let _changing = inner.changing.lock().await;
-        let membership = founding_membership(&inner.world, promise.founder, promise.cluster)?;
-        let formed = inner.change(move |identity| {
-            let is_agreed = matches!(&identity.standing, MembershipState::Waiting(candidacy)
+        let _membership_guard = inner.membership_lock.lock().await;
+        let membership = founding_membership(&inner.context, promise.founder, promise.cluster)?;
+        let update = inner.update_identity(move |identity| {
+            let is_promise_unchanged = matches!(&identity.state, MembershipState::Bootstrapping(candidacy)
                 if candidacy.promise.as_ref() == Some(&promise));
-            if is_agreed && identity.joining.is_none() {
-                identity.standing = MembershipState::In(membership);
+            if is_promise_unchanged && identity.pending_join.is_none() {
+                identity.state = MembershipState::InCluster(membership);
             }
         });
-        formed.await?;
+        update.await?;
         if inner.identity().membership().is_some() && !*inner.is_stopping.borrow() {
-            inner.world.surroundings.reach(FaultPoint::FormingBegun);
-            inner.live().await?;
+            inner.context.platform.fault_point(FaultPoint::FormingBegun);
+            inner.start_incarnation().await?;
         }
-        Ok(IDLE)
+        Ok(IDLE_INTERVAL)
     }
 
+    /// Starts joining `cluster`, through a different one of its cores on each attempt, and returns
+    /// the backoff before the next round.
     async fn join(
         &mut self,
         cluster: ClusterId,
-        met: &[ProbeOutcome],
+        probes: &[ProbeOutcome],
     ) -> Result<Duration, NodeError> {
-        let inside = met.iter().filter(|(_, it)| {
-            let cluster_of = it.as_ref().ok().and_then(|it| it.cluster);
-            cluster_of == Some(cluster)
+        let member_addresses = probes.iter().filter(|(_, result)| {
+            let probed_cluster = result.as_ref().ok().and_then(|response| response.cluster);
+            probed_cluster == Some(cluster)
         });
-        let inside: Vec<&String> = inside.map(|(address, _)| address).collect();
-        let Some(core) = inside.get(self.joins as usize % inside.len().max(1)) else {
-            return Ok(PAUSE);
+        let member_addresses: Vec<&String> = member_addresses.map(|(address, _)| address).collect();
+        let Some(core) =
+            member_addresses.get(self.join_attempts as usize % member_addresses.len().max(1))
+        else {
+            return Ok(PROBE_INTERVAL);
         };
-        tracing::info!(%core, "found a cluster");
+        tracing::info!(%core, cluster_id = %cluster, "discovered an existing cluster; joining it");
         let node = CoreNode {
             inner: Arc::clone(&self.inner),
         };
-        let order = JoinOptions {
+        let options = JoinOptions {
             core: (*core).clone(),
             token: None,
             may_wipe: false,
         };
-        // Somebody may have had it form a cluster meanwhile.
-        let is_waiting =
-            |standing: &MembershipState| matches!(standing, MembershipState::Waiting(_));
-        if let Err(error) = node.join_if(order, is_waiting).await {
-            tracing::warn!(%error, "this node does not join the cluster that it has found");
+        // An operator may have made this node form a cluster in the meantime.
+        let is_bootstrapping =
+            |state: &MembershipState| matches!(state, MembershipState::Bootstrapping(_));
+        if let Err(error) = node.join_if(options, is_bootstrapping).await {
+            tracing::warn!(%core, %error, "failed to start joining the discovered cluster");
         }
-        self.joins += 1;
-        // The first one may just have come too early.
-        let pause = PAUSE * 2_u32.saturating_pow(self.joins.saturating_sub(1).min(10));
-        Ok(pause.min(LONGEST_PAUSE))
+        self.join_attempts += 1;
+        // Retry quickly at first: the first attempt may simply have been too early.
+        let delay =
+            PROBE_INTERVAL * 2_u32.saturating_pow(self.join_attempts.saturating_sub(1).min(10));
+        Ok(delay.min(MAX_JOIN_BACKOFF))
     }
 
-    async fn meet_all(
+    /// Probes all addresses except this node's own, optionally asking each core for a promise.
+    async fn probe_all(
         &self,
-        places: Vec<String>,
-        asked: Option<BootstrapPromise>,
+        addresses: Vec<String>,
+        requested_promise: Option<BootstrapPromise>,
     ) -> Vec<ProbeOutcome> {
-        let meetings = self.others(places).into_iter().map(|place| {
-            let asked = asked.clone();
-            async move {
-                let met = self.meet(&place, asked).await;
-                (place, met)
-            }
-        });
-        let met = stream::iter(meetings).buffered(ASKED_AT_ONCE);
-        met.collect().await
+        let requests = self
+            .without_own_addresses(addresses)
+            .into_iter()
+            .map(|address| {
+                let requested_promise = requested_promise.clone();
+                async move {
+                    let result = self.probe(&address, requested_promise).await;
+                    (address, result)
+                }
+            });
+        let probes = stream::iter(requests).buffered(MAX_CONCURRENT_PROBES);
+        probes.collect().await
     }
 
-    async fn meet(
+    async fn probe(
         &self,
-        place: &str,
-        asked: Option<BootstrapPromise>,
+        address: &str,
+        requested_promise: Option<BootstrapPromise>,
     ) -> Result<ProbeResponse, ProbeError> {
-        let world = &self.inner.world;
-        let settings = &world.settings;
+        let context = &self.inner.context;
+        let settings = &context.settings;
         let Some(cookie) = &settings.cookie else {
-            let why = String::from("this node has no node.cookie to show");
-            return Err(ProbeError::Unusable(why));
+            let reason = String::from("node.cookie is not set, so this node cannot authenticate");
+            return Err(ProbeError::InvalidResponse(reason));
         };
-        let seeker = Prober {
+        let prober = Prober {
             environment: &settings.environment,
             transport: &settings.transport,
             cookie,
-            pki: settings.pki.as_ref(),
+            external_credentials: settings.pki.as_ref(),
             cluster_name: &settings.cluster_name,
-            expects: self.lookout.expects(),
-            now: world.clock.now(),
+            expected_cores: self.discovery.expected_cores(),
+            now: context.clock.now(),
         };
-        let socket = world.surroundings.bind_for_visit();
+        let socket = context.platform.bind_for_join();
         let socket = socket.map_err(|error| JoinConnectionError::Endpoint(error.to_string()))?;
-        seeker.meet(place, socket, asked).await
+        prober.probe(address, socket, requested_promise).await
     }
 
-    /// It waits for nothing any more. Whom it has met may still be of use to who asks.
-    fn arrive(&mut self) {
-        self.told = None;
-        let sought = &self.inner.sought;
-        sought.send_if_modified(|known| known.waits_for.take().is_some());
+    /// Clears the wait reason once this node is a member. The probe results stay visible to
+    /// operators.
+    fn clear_wait_reason(&mut self) {
+        self.last_logged_reason = None;
+        let status = &self.inner.bootstrap_status;
+        status.send_if_modified(|current| current.waiting_for.take().is_some());
     }
 
-    /// In the log once for each reason.
-    fn tell(&mut self, sought: BootstrapStatus) {
-        if sought.waits_for != self.told {
-            self.told.clone_from(&sought.waits_for);
-            if let Some(waits_for) = &self.told {
-                tracing::info!("in no cluster yet: {waits_for}");
+    /// Publishes `status`, and logs the wait reason if it has changed.
+    fn publish_status(&mut self, status: BootstrapStatus) {
+        if status.waiting_for != self.last_logged_reason {
+            self.last_logged_reason.clone_from(&status.waiting_for);
+            if let Some(reason) = &self.last_logged_reason {
+                tracing::info!(%reason, "waiting to form or join a cluster");
             }
         }
-        self.inner.sought.send_if_modified(|known| {
-            let is_news = *known != sought;
-            *known = sought;
-            is_news
+        self.inner.bootstrap_status.send_if_modified(|current| {
+            let is_changed = *current != status;
+            *current = status;
+            is_changed
         });
     }
 }
 
-/// With what else may be wrong if too few are there.
-fn in_words(waiting: &WaitReason, met: &[ProbeOutcome]) -> String {
-    let is_missing = matches!(
-        waiting,
-        WaitReason::ForCores { .. } | WaitReason::ForCluster
+/// Formats `reason`. If cores are missing, appends the first refused probe as a possible cause.
+fn describe_wait_reason(reason: &WaitReason, probes: &[ProbeOutcome]) -> String {
+    let lacks_cores = matches!(
+        reason,
+        WaitReason::TooFewCores { .. } | WaitReason::NoCluster
     );
-    let mut foreign = met.iter().filter_map(|(address, met)| match met {
+    let mut refusals = probes.iter().filter_map(|(address, result)| match result {
         Err(error @ ProbeError::Refused(_)) => Some((address, error)),
         _ => None,
     });
-    match foreign.next() {
-        Some((address, error)) if is_missing => format!("{waiting}; {address}: {error}"),
-        _ => waiting.to_string(),
+    match refusals.next() {
+        Some((address, error)) if lacks_cores => format!("{reason}; {address}: {error}"),
+        _ => reason.to_string(),
     }
 }
 
-fn promise_of(inner: &Inner) -> Option<BootstrapPromise> {
-    match inner.identity().standing {
-        MembershipState::Waiting(candidacy) => candidacy.promise,
+fn stored_promise(inner: &NodeInner) -> Option<BootstrapPromise> {
+    match inner.identity().state {
+        MembershipState::Bootstrapping(candidacy) => candidacy.promise,
         _ => None,
     }
 }

@@ -1,7 +1,7 @@
-//! A node forms a cluster of itself alone.
+//! Forms a new cluster with this node as its only member.
 //!
-//! The identity with the new cluster's id is on the disk first. Each step after
-//! that looks whether it was done before, so a crash in between repeats none.
+//! The identity with the new cluster's ID is persisted first. Every later step is idempotent, so
+//! formation resumes safely after a crash.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,139 +17,153 @@ use quorate_model::state::reply::{Rejection, Reply};
 use quorate_transport::{CaError, NodeKey};
 
 use crate::bootstrap::mode::BootstrapDiscovery;
-use crate::bootstrap::startup::lone_membership;
+use crate::bootstrap::startup::single_node_membership;
 use crate::node::active_member::ActiveMember;
-use crate::node::core_node::{CoreNode, Inner};
+use crate::node::core_node::{CoreNode, NodeInner};
 use crate::node::error::NodeError;
 use crate::node::identity::{MemberStage, Membership, MembershipState};
 use crate::node::platform::{DiskError, FaultPoint};
 use crate::raft::membership::FormError;
 
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Why no cluster was formed on demand.
+/// Why `quorate node init` did not form a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    #[error("this node is in the cluster {cluster} already")]
+    #[error("this node is already in cluster {cluster}")]
     InCluster { cluster: String },
-    #[error("this node is about to join a cluster")]
+    #[error("this node is joining a cluster")]
     Joining,
-    #[error("this node is stopping; it goes on forming its cluster when it starts again")]
+    #[error("this node is stopping; it will resume forming its cluster after a restart")]
     Stopping,
+    /// The discovery backend did not register this cluster, for example because it knows another.
     #[error("{0}")]
-    Claimed(String),
-    #[error("this node has promised to form a cluster with {founder}")]
+    ClaimFailed(String),
+    #[error("this node has already promised to form a cluster with {founder}")]
     Promised { founder: NodeName },
     #[error(transparent)]
     Node(#[from] NodeError),
 }
 
 impl CoreNode {
-    /// Forms a cluster of this node alone; returns when it is formed.
+    /// Forms a single-node cluster and waits until that is committed.
     pub async fn init(&self) -> Result<(), InitError> {
         let node = self.clone();
-        let formed = self
+        let result = self
             .inner
-            .to_its_end(async move { node.form_alone().await });
-        formed.await.unwrap_or(Err(InitError::Stopping))
+            .run_to_completion(async move { node.form_single_node_cluster().await });
+        result.await.unwrap_or(Err(InitError::Stopping))
     }
 
-    async fn form_alone(&self) -> Result<(), InitError> {
+    async fn form_single_node_cluster(&self) -> Result<(), InitError> {
         let inner = &self.inner;
-        let _changing = inner.changing.lock().await;
+        let _membership_guard = inner.membership_lock.lock().await;
         let identity = inner.identity();
         if let Some(membership) = identity.membership() {
             let cluster = membership.cluster_name.to_string();
             return Err(InitError::InCluster { cluster });
         }
-        if identity.joining.is_some() {
+        if identity.pending_join.is_some() {
             return Err(InitError::Joining);
         }
-        let lookout = inner.world.settings.beginning.lookout();
-        if lookout.is_some() {
-            self.choose_cluster().await.map_err(NodeError::from)?;
+        let discovery = inner.context.settings.bootstrap_mode.discovery();
+        if discovery.is_some() {
+            self.persist_cluster_id().await.map_err(NodeError::from)?;
         }
-        let standing = inner.identity().standing;
-        if let Some(founder) = standing.promised_to() {
+        let state = inner.identity().state;
+        if let Some(founder) = state.promised_founder() {
             let founder = founder.clone();
             return Err(InitError::Promised { founder });
         }
-        let membership = lone_membership(&inner.world, &standing)?;
-        if let Some(lookout) = lookout {
-            let claimed = inner.claim(&**lookout, membership.cluster).await;
-            claimed
+        let membership = single_node_membership(&inner.context, &state)?;
+        if let Some(discovery) = discovery {
+            let claim_result = inner.claim_cluster(&**discovery, membership.cluster).await;
+            claim_result
                 .map_err(NodeError::from)?
-                .map_err(InitError::Claimed)?;
-            inner.world.surroundings.reach(FaultPoint::FormingClaimed);
+                .map_err(InitError::ClaimFailed)?;
+            inner
+                .context
+                .platform
+                .fault_point(FaultPoint::FormingClaimed);
         }
-        let changed = inner.change(|identity| identity.standing = MembershipState::In(membership));
-        changed.await.map_err(NodeError::from)?;
-        let life = inner.live().await?;
-        while life
+        let update = inner
+            .update_identity(|identity| identity.state = MembershipState::InCluster(membership));
+        update.await.map_err(NodeError::from)?;
+        let active = inner.start_incarnation().await?;
+        while active
             .core
             .read_stale(|state| state.authorities().next().is_none())
             .value
         {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
 
-    /// On the disk before it is claimed: if the answer is lost, the same is claimed again.
-    async fn choose_cluster(&self) -> Result<(), DiskError> {
-        let cluster = ClusterId::new(self.inner.world.surroundings.random());
-        let chosen = self.inner.change(move |identity| {
-            if let MembershipState::Out { claims, .. } = &mut identity.standing {
-                claims.get_or_insert(cluster);
+    /// Chooses the new cluster's ID and persists it before it is claimed, so that a retry after a
+    /// lost response claims the same ID.
+    async fn persist_cluster_id(&self) -> Result<(), DiskError> {
+        let cluster = ClusterId::new(self.inner.context.platform.random());
+        let update = self.inner.update_identity(move |identity| {
+            if let MembershipState::Removed {
+                claimed_cluster, ..
+            } = &mut identity.state
+            {
+                claimed_cluster.get_or_insert(cluster);
             }
         });
-        chosen.await?;
-        self.inner.propose().await
+        update.await?;
+        self.inner.promise_to_self().await
     }
 }
 
-impl Inner {
-    /// Has this cluster remembered as the one, if anything outside does that; or says why it is not.
-    pub(crate) async fn claim(
+impl NodeInner {
+    /// Registers `cluster` as the only cluster with the discovery backend, if the backend stores
+    /// claims. The inner error says why the claim failed.
+    pub(crate) async fn claim_cluster(
         self: &Arc<Self>,
-        lookout: &dyn BootstrapDiscovery,
+        discovery: &dyn BootstrapDiscovery,
         cluster: ClusterId,
     ) -> Result<Result<(), String>, DiskError> {
-        // Before it is asked for: the answer may be lost.
-        let noted = self.change(|identity| {
-            if let MembershipState::Waiting(candidacy) = &mut identity.standing {
-                candidacy.has_claimed |= lookout.remembers();
+        // Record the attempt first: the claim may succeed even if its response is lost.
+        let update = self.update_identity(|identity| {
+            if let MembershipState::Bootstrapping(candidacy) = &mut identity.state {
+                candidacy.has_claimed |= discovery.stores_claims();
             }
         });
-        noted.await?;
-        Ok(lookout.claim(cluster).await)
+        update.await?;
+        Ok(discovery.claim(cluster).await)
     }
 }
 
-/// Runs until the cluster is formed.
+/// Initialises the Raft group and commits the cluster's first entry, retrying until it succeeds.
 pub(crate) async fn run(
-    inner: Arc<Inner>,
-    life: Arc<ActiveMember>,
+    inner: Arc<NodeInner>,
+    active: Arc<ActiveMember>,
     membership: Membership,
-    key: SecretKey,
+    ca_key: SecretKey,
 ) {
-    match life.core.form(BTreeSet::from([membership.node])).await {
+    match active.core.form(BTreeSet::from([membership.node])).await {
         Ok(()) | Err(FormError::AlreadyFormed) => {}
         Err(FormError::Stopped) => return,
         Err(error @ FormError::NotAMember { .. }) => return inner.fail(error.to_string()),
     }
-    let commands = match first_commands(&inner, &membership, &key) {
+    let commands = match initial_commands(&inner, &membership, &ca_key) {
         Ok(commands) => commands,
-        Err(error) => return inner.fail(format!("the cluster was not formed: {error}")),
+        Err(error) => return inner.fail(format!("failed to form the cluster: {error}")),
     };
     loop {
-        match life.core.propose_many(commands.clone()).await {
+        match active.core.propose_many(commands.clone()).await {
             Ok(committed) => match committed.replies.first() {
                 Some(Reply::Rejected(Rejection::AlreadyFormed)) | Some(Reply::Done) => break,
-                other => return inner.fail(format!("the cluster was not formed: {other:?}")),
+                other => {
+                    return inner.fail(format!(
+                        "failed to form the cluster: unexpected reply {other:?}"
+                    ));
+                }
             },
             Err(_)
-                if life
+                if active
                     .core
                     .read_stale(|state| state.authorities().next().is_some())
                     .value =>
@@ -157,37 +171,38 @@ pub(crate) async fn run(
                 break;
             }
             Err(error) => {
-                tracing::debug!(%error, "the cluster is not formed yet");
-                tokio::time::sleep(PAUSE).await;
+                tracing::debug!(%error, "failed to commit the initial cluster state; retrying");
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
-    let noted = inner.change(|identity| {
-        if let MembershipState::In(membership) = &mut identity.standing {
+    let update = inner.update_identity(|identity| {
+        if let MembershipState::InCluster(membership) = &mut identity.state {
             membership.stage = MemberStage::Member;
         }
     });
-    match noted.await {
+    match update.await {
         Ok(()) => tracing::info!(
-            cluster = %membership.cluster_name, id = %membership.cluster, "formed a cluster"
+            cluster = %membership.cluster_name, cluster_id = %membership.cluster, "formed a cluster"
         ),
         Err(error) => inner.fail(error.to_string()),
     }
 }
 
-/// In one request: a cluster without an authority never is.
-fn first_commands(
-    inner: &Inner,
+/// The commands that create the cluster. They are proposed in one request, so that a cluster never
+/// exists without a CA.
+fn initial_commands(
+    inner: &NodeInner,
     membership: &Membership,
-    key: &SecretKey,
+    ca_key: &SecretKey,
 ) -> Result<Vec<Command>, CaError> {
-    let own_key = NodeKey::restore(membership.credentials.key.as_bytes())?;
-    let settings = &inner.world.settings;
+    let node_key = NodeKey::restore(membership.credentials.key.as_bytes())?;
+    let settings = &inner.context.settings;
     let founder = Member {
         id: membership.node,
         name: settings.name.clone(),
         roles: membership.roles,
-        key: *own_key.public().bytes(),
+        key: *node_key.public().bytes(),
         addresses: settings.advertise.clone(),
         version: settings.version.clone(),
         election_slot: Some(membership.election_slot),
@@ -209,7 +224,7 @@ fn first_commands(
         commands.push(Command::AddAuthority {
             serial: *serial,
             certificate: certificate.clone(),
-            key: key.clone(),
+            key: ca_key.clone(),
         });
     }
     Ok(commands)

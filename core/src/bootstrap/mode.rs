@@ -1,4 +1,5 @@
-//! How a node that never was in a cluster comes into one.
+//! How a node that has never been in a cluster gets into one, and what it needs from discovery to
+//! do so.
 
 use std::sync::Arc;
 
@@ -6,36 +7,40 @@ use futures::future::BoxFuture;
 use quorate_model::ids::ClusterId;
 use tokio::sync::watch;
 
+/// What a node does when it starts without a cluster.
 pub enum BootstrapMode {
-    /// It forms a cluster of its own.
-    Alone,
-    /// It waits until it is told.
-    Told,
-    /// It looks for others: joins their cluster, or forms one with them.
-    Together(Arc<dyn BootstrapDiscovery>),
+    /// Forms a cluster of its own.
+    SingleNode,
+    /// Waits for an operator to run `quorate node init` or `quorate node join`.
+    Manual,
+    /// Discovers other cores, then joins their cluster or forms one with them.
+    Discovery(Arc<dyn BootstrapDiscovery>),
 }
 
 impl BootstrapMode {
-    pub(crate) const fn lookout(&self) -> Option<&Arc<dyn BootstrapDiscovery>> {
+    pub(crate) const fn discovery(&self) -> Option<&Arc<dyn BootstrapDiscovery>> {
         match self {
-            Self::Together(lookout) => Some(lookout),
-            Self::Alone | Self::Told => None,
+            Self::Discovery(discovery) => Some(discovery),
+            Self::SingleNode | Self::Manual => None,
         }
     }
 }
 
-/// What is known outside the cluster: where cores may be, and that one was formed.
+/// A discovery backend as bootstrap sees it: it lists the addresses of possible cores, and may
+/// record which cluster was formed.
 pub trait BootstrapDiscovery: Send + Sync + 'static {
-    /// Host and port of each. None while nobody looks, and until there is an answer.
-    fn places(&self) -> watch::Receiver<Option<Vec<String>>>;
+    /// The discovered `host:port` addresses. `None` while discovery is inactive or has no result
+    /// yet.
+    fn addresses(&self) -> watch::Receiver<Option<Vec<String>>>;
 
-    /// With how many cores this node forms a cluster; none if it only joins one.
-    fn expects(&self) -> Option<u16>;
+    /// How many cores are needed to form a cluster. `None` if this node only joins existing
+    /// clusters.
+    fn expected_cores(&self) -> Option<u16>;
 
-    /// Whether something outside remembers what is claimed.
-    fn remembers(&self) -> bool;
+    /// Whether the backend durably records the result of `claim`.
+    fn stores_claims(&self) -> bool;
 
-    /// Asked before a cluster is formed. Whichever is asked for first is the one, for ever;
-    /// where nothing outside remembers that, all are.
+    /// Registers `cluster` before it is formed. The first cluster to be claimed wins permanently.
+    /// If the backend does not store claims, every claim succeeds.
     fn claim(&self, cluster: ClusterId) -> BoxFuture<'_, Result<(), String>>;
 }

@@ -1,5 +1,7 @@
-//! Where a core is found that is in no cluster yet: it says what it is, and gives its promise to
-//! one founder.
+//! The bootstrap server: responds to probes from other cores while this core is not in a cluster.
+//!
+//! A probe may ask for this core's *promise* to form a cluster with one founder. The core holds at
+//! most one promise at a time and persists it before responding.
 
 use std::sync::Arc;
 
@@ -17,34 +19,35 @@ use quorate_transport::{
 };
 
 use crate::bootstrap::startup::founding_membership;
-use crate::node::active_member::GOODBYE;
-use crate::node::core_node::{Inner, NodeContext};
+use crate::node::active_member::SHUTDOWN_TIMEOUT;
+use crate::node::core_node::{NodeContext, NodeInner};
 use crate::node::error::NodeError;
 use crate::node::identity::{Candidacy, MembershipState};
 use crate::node::platform::{DiskError, FaultPoint};
 
-struct Lobby(Arc<Inner>);
+struct BootstrapServer(Arc<NodeInner>);
 
-impl Inner {
-    /// Until the node is in a cluster, which has a door of its own. Nothing is done if it is open.
-    pub(crate) async fn open_lobby(self: &Arc<Self>) -> Result<(), NodeError> {
-        let _changing = self.changing.lock().await;
-        if self.lobby.lock().await.is_some() || *self.is_stopping.borrow() {
+impl NodeInner {
+    /// Starts the bootstrap server if this node is bootstrapping and the server is not running yet.
+    /// Once the node is in a cluster, the admission service responds to probes instead.
+    pub(crate) async fn start_bootstrap_server(self: &Arc<Self>) -> Result<(), NodeError> {
+        let _membership_guard = self.membership_lock.lock().await;
+        if self.bootstrap_transport.lock().await.is_some() || *self.is_stopping.borrow() {
             return Ok(());
         }
         let identity = self.identity();
-        let MembershipState::Waiting(candidacy) = &identity.standing else {
+        let MembershipState::Bootstrapping(candidacy) = &identity.state else {
             return Ok(());
         };
-        let world = &self.world;
-        let settings = &world.settings;
-        // Of a cluster that never is: others look at the roles alone.
-        let cluster = ClusterId::new(world.surroundings.random());
+        let context = &self.context;
+        let settings = &context.settings;
+        // A throwaway cluster ID for the certificate: probing cores check only the roles in it.
+        let cluster = ClusterId::new(context.platform.random());
         let credentials: Credentials = match &settings.pki {
-            Some(own) => own.clone(),
+            Some(external_credentials) => external_credentials.clone(),
             None => {
-                let made = founding_membership(world, candidacy.node, cluster)?;
-                made.credentials.load()?
+                let placeholder = founding_membership(context, candidacy.node, cluster)?;
+                placeholder.credentials.load()?
             }
         };
         let transport = Transport::start(TransportParts {
@@ -63,43 +66,48 @@ impl Inner {
                 version: settings.version.clone(),
             },
             directory: Arc::default(),
-            serve: Arc::new(Lobby(Arc::clone(self))),
-            refusals: Arc::clone(&world.refusals),
+            handler: Arc::new(BootstrapServer(Arc::clone(self))),
+            refusals: Arc::clone(&context.refusals),
         })?;
-        *self.lobby.lock().await = Some(transport);
+        *self.bootstrap_transport.lock().await = Some(transport);
         Ok(())
     }
 
-    pub(crate) async fn close_lobby(&self) {
-        let transport = self.lobby.lock().await.take();
+    pub(crate) async fn stop_bootstrap_server(&self) {
+        let transport = self.bootstrap_transport.lock().await.take();
         if let Some(transport) = transport {
-            transport.shutdown(GOODBYE).await;
+            transport.shutdown(SHUTDOWN_TIMEOUT).await;
         }
     }
 
-    /// How this node looks to others while it waits.
-    fn sighting(&self, candidacy: Candidacy, is_joining: bool) -> ProbeResponse {
-        let settings = &self.world.settings;
+    /// Describes this node to a probing core.
+    fn probe_response(&self, candidacy: Candidacy, is_joining: bool) -> ProbeResponse {
+        let settings = &self.context.settings;
         ProbeResponse {
             node: candidacy.node,
             name: settings.name.clone(),
             roles: settings.roles,
             cluster: None,
             is_joining,
-            expects: self.world.expects().filter(|_| !candidacy.only_joins),
-            // Nobody is to wait for what a person has begun here.
-            promise: candidacy.promise.filter(|_| !candidacy.only_joins),
+            expected_cores: self
+                .context
+                .expected_cores()
+                .filter(|_| !candidacy.is_join_only),
+            // A join-only node has a promise only from a manual `init`; others must not wait for
+            // it.
+            promise: candidacy.promise.filter(|_| !candidacy.is_join_only),
         }
     }
 
-    /// Promises to form a cluster itself, unless it has promised something already.
-    pub(crate) async fn propose(self: &Arc<Self>) -> Result<(), DiskError> {
-        let cluster = ClusterId::new(self.world.surroundings.random());
-        let founder_name = self.world.settings.name.clone();
-        let proposed = self.change(move |identity| {
-            if let MembershipState::Waiting(candidacy) = &mut identity.standing
+    /// Makes this node a founder by promising to form a new cluster itself, unless it already has a
+    /// promise or is joining.
+    pub(crate) async fn promise_to_self(self: &Arc<Self>) -> Result<(), DiskError> {
+        let cluster = ClusterId::new(self.context.platform.random());
+        let founder_name = self.context.settings.name.clone();
+        let update = self.update_identity(move |identity| {
+            if let MembershipState::Bootstrapping(candidacy) = &mut identity.state
                 && candidacy.promise.is_none()
-                && identity.joining.is_none()
+                && identity.pending_join.is_none()
             {
                 candidacy.promise = Some(BootstrapPromise {
                     founder: candidacy.node,
@@ -108,90 +116,107 @@ impl Inner {
                 });
             }
         });
-        proposed.await?;
-        self.world.surroundings.reach(FaultPoint::FormingProposed);
+        update.await?;
+        self.context
+            .platform
+            .fault_point(FaultPoint::FormingProposed);
         Ok(())
     }
 
-    /// Promises it unless this node has promised something else, or finds its own way.
-    async fn promise(
+    /// Persists the requested promise, unless this node has given another one, is joining, is
+    /// join-only or expects a different number of cores than the founder.
+    async fn try_promise(
         self: &Arc<Self>,
-        asked: BootstrapPromise,
-        expects: Option<u16>,
+        requested_promise: BootstrapPromise,
+        founder_expected_cores: Option<u16>,
     ) -> Result<(), DiskError> {
-        let ours = self.world.expects();
-        let planted = self.world.settings.planted;
-        let given = self.change(move |identity| {
-            let is_free = identity.joining.is_none() && expects == ours;
-            if let MembershipState::Waiting(candidacy) = &mut identity.standing
-                && is_free
-                && !candidacy.only_joins
-                && may_promise(candidacy.promise.as_ref(), &asked, planted)
+        let own_expected_cores = self.context.expected_cores();
+        let mutant = self.context.settings.mutant;
+        let update = self.update_identity(move |identity| {
+            let is_eligible =
+                identity.pending_join.is_none() && founder_expected_cores == own_expected_cores;
+            if let MembershipState::Bootstrapping(candidacy) = &mut identity.state
+                && is_eligible
+                && !candidacy.is_join_only
+                && may_promise(candidacy.promise.as_ref(), &requested_promise, mutant)
             {
-                candidacy.promise = Some(asked);
+                candidacy.promise = Some(requested_promise);
             }
         });
-        given.await
+        update.await
     }
 }
 
-impl Lobby {
-    async fn answer(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
-        let Ok(question) = ProbeRequest::decode(request) else {
+impl BootstrapServer {
+    async fn handle(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
+        let Ok(probe) = ProbeRequest::decode(request) else {
             return AdmissionResponse::Refused(refusal_for(request)).encode();
         };
         let inner = &self.0;
-        let tag = match inner.world.check_question(&question, session) {
-            Ok(tag) => tag,
+        let cookie_proof = match inner.context.authenticate_probe(&probe, session) {
+            Ok(cookie_proof) => cookie_proof,
             Err(refusal) => return ProbeReply::Refused(refusal).encode(),
         };
-        if let Some(asked) = question.asked {
-            if let Err(error) = inner.promise(asked, question.expects).await {
+        if let Some(requested_promise) = probe.requested_promise {
+            if let Err(error) = inner
+                .try_promise(requested_promise, probe.expected_cores)
+                .await
+            {
                 inner.fail(error.to_string());
                 return std::future::pending().await;
             }
-            inner.world.surroundings.reach(FaultPoint::FormingPromised);
+            inner
+                .context
+                .platform
+                .fault_point(FaultPoint::FormingPromised);
         }
         let identity = inner.identity();
-        let is_joining = identity.joining.is_some();
-        match identity.standing {
-            MembershipState::Waiting(candidacy) => {
-                let sighting = inner.sighting(candidacy, is_joining);
-                ProbeReply::Met { sighting, tag }.encode()
+        let is_joining = identity.pending_join.is_some();
+        match identity.state {
+            MembershipState::Bootstrapping(candidacy) => {
+                let response = inner.probe_response(candidacy, is_joining);
+                ProbeReply::Accepted {
+                    response,
+                    cookie_proof,
+                }
+                .encode()
             }
-            // The lobby is about to close, and the door to open.
+            // The node has just entered a cluster and this server is about to stop.
             _ => std::future::pending().await,
         }
     }
 }
 
-/// A core that went on asking would keep others from forming a cluster.
+/// The refusal for a request that is not a probe. A joining core is told that there is no cluster,
+/// because its retries would keep the others from forming one. Any other node may retry.
 fn refusal_for(request: &[u8]) -> AdmissionRefusal {
     match AdmissionRequest::decode(request) {
         Ok(request) if request.application().candidate.roles.is_core() => {
-            AdmissionRefusal::InNoCluster
+            AdmissionRefusal::NotInCluster
         }
-        _ => AdmissionRefusal::Undecided {
-            detail: String::from("it waits for a cluster to be formed"),
+        _ => AdmissionRefusal::Unavailable {
+            detail: String::from("the contacted core is still waiting for a cluster to form"),
         },
     }
 }
 
 impl NodeContext {
-    /// With how many others this node forms a cluster.
-    pub(crate) fn expects(&self) -> Option<u16> {
-        let lookout = self.settings.beginning.lookout();
-        lookout.and_then(|lookout| lookout.expects())
+    /// How many cores are needed to form a cluster. `None` if this node does not form one through
+    /// discovery.
+    pub(crate) fn expected_cores(&self) -> Option<u16> {
+        let discovery = self.settings.bootstrap_mode.discovery();
+        discovery.and_then(|discovery| discovery.expected_cores())
     }
 
-    /// Whether somebody who asks what this node is may know; if so, the proof for it.
-    pub(crate) fn check_question(
+    /// Checks a probe's protocol version, cluster name and cookie. On success, returns this node's
+    /// own proof that it knows the cookie.
+    pub(crate) fn authenticate_probe(
         &self,
-        question: &ProbeRequest,
+        probe: &ProbeRequest,
         session: &SessionBinding,
     ) -> Result<Vec<u8>, ProbeRefusal> {
         let settings = &self.settings;
-        question.check(
+        probe.authenticate(
             settings.transport.protocols,
             &settings.cluster_name,
             settings.cookie.as_ref(),
@@ -200,13 +225,13 @@ impl NodeContext {
     }
 }
 
-impl Serve for Lobby {
+impl Serve for BootstrapServer {
     fn serve(&self, caller: Caller, _: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
-        let lobby = Self(Arc::clone(&self.0));
+        let server = Self(Arc::clone(&self.0));
         async move {
             match caller {
-                Caller::Stranger(session) => lobby.answer(&session, &request).await,
-                // Nobody has a certificate of a cluster that is none.
+                Caller::Unauthenticated(session) => server.handle(&session, &request).await,
+                // No peer can hold a certificate for the throwaway cluster ID.
                 Caller::Node(_) => std::future::pending().await,
             }
         }

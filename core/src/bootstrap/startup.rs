@@ -1,4 +1,5 @@
-//! What a start does before the node lives: who it is, and in which life.
+//! Prepares a core's identity at startup: validates the stored identity against the configuration,
+//! increments the incarnation, and creates the credentials of a cluster founder.
 
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
@@ -9,22 +10,23 @@ use crate::node::core_node::{NodeContext, NodeSettings};
 use crate::node::error::NodeError;
 use crate::node::identity::{Candidacy, MemberStage, Membership, MembershipState, NodeIdentity};
 
-/// Reads the identity, or makes the first one, and counts this life.
-pub(crate) fn begin_life(world: &NodeContext) -> Result<NodeIdentity, NodeError> {
-    let settings = &world.settings;
-    let stored = world.surroundings.load_identity()?;
+/// Loads or creates the identity, checks it against the configuration, and persists it with the
+/// next incarnation.
+pub(crate) fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, NodeError> {
+    let settings = &context.settings;
+    let stored = context.platform.load_identity()?;
     let mut identity = stored.unwrap_or_else(|| NodeIdentity {
         name: settings.name.clone(),
         incarnation: Incarnation::new(0),
-        standing: MembershipState::Fresh,
-        joining: None,
-        is_outlived: false,
+        state: MembershipState::Fresh,
+        pending_join: None,
+        is_superseded: false,
     });
-    if identity.is_outlived {
-        return Err(NodeError::Outlived);
+    if identity.is_superseded {
+        return Err(NodeError::Superseded);
     }
     if identity.name != settings.name {
-        return Err(NodeError::OtherName {
+        return Err(NodeError::NameMismatch {
             stored: identity.name,
             configured: settings.name.clone(),
         });
@@ -32,7 +34,7 @@ pub(crate) fn begin_life(world: &NodeContext) -> Result<NodeIdentity, NodeError>
     if let Some(membership) = identity.membership()
         && membership.roles != settings.roles
     {
-        return Err(NodeError::OtherRoles {
+        return Err(NodeError::RolesMismatch {
             stored: membership.roles,
             configured: settings.roles,
         });
@@ -41,19 +43,19 @@ pub(crate) fn begin_life(world: &NodeContext) -> Result<NodeIdentity, NodeError>
         && ![&membership.cluster_name, &membership.configured_name]
             .contains(&&settings.cluster_name)
     {
-        return Err(NodeError::OtherCluster {
+        return Err(NodeError::ClusterNameMismatch {
             stored: membership.cluster_name.clone(),
             configured: settings.cluster_name.clone(),
         });
     }
-    check_pki(settings)?;
+    check_external_certificate(settings)?;
     identity.incarnation = identity.incarnation.next();
-    world.surroundings.save_identity(&identity)?;
+    context.platform.save_identity(&identity)?;
     Ok(identity)
 }
 
-/// A certificate of the operator's own has to speak for this node.
-fn check_pki(settings: &NodeSettings) -> Result<(), NodeError> {
+/// Checks that a certificate from an external CA matches this node's name and roles.
+fn check_external_certificate(settings: &NodeSettings) -> Result<(), NodeError> {
     let Some(pki) = &settings.pki else {
         return Ok(());
     };
@@ -62,63 +64,66 @@ fn check_pki(settings: &NodeSettings) -> Result<(), NodeError> {
     {
         return Ok(());
     }
-    Err(NodeError::OtherCertificate {
+    Err(NodeError::CertificateMismatch {
         certificate: identity.to_string(),
         name: settings.name.clone(),
         roles: settings.roles,
     })
 }
 
-/// A membership of a cluster that this node makes, and has for itself: of the one that it was to
-/// form before, if there is one.
-pub(crate) fn lone_membership(
-    world: &NodeContext,
-    standing: &MembershipState,
+/// Creates the membership for a new single-node cluster. Reuses the cluster ID that this node has
+/// already promised or claimed, if any.
+pub(crate) fn single_node_membership(
+    context: &NodeContext,
+    state: &MembershipState,
 ) -> Result<Membership, NodeError> {
-    let (node, cluster) = match standing {
-        MembershipState::Waiting(Candidacy {
-            promise: Some(own), ..
-        }) => (own.founder, own.cluster),
-        MembershipState::Out {
-            claims: Some(cluster),
+    let (node, cluster) = match state {
+        MembershipState::Bootstrapping(Candidacy {
+            promise: Some(promise),
             ..
-        } => (new_node_id(world), *cluster),
+        }) => (promise.founder, promise.cluster),
+        MembershipState::Removed {
+            claimed_cluster: Some(cluster),
+            ..
+        } => (new_node_id(context), *cluster),
         _ => (
-            new_node_id(world),
-            ClusterId::new(world.surroundings.random()),
+            new_node_id(context),
+            ClusterId::new(context.platform.random()),
         ),
     };
-    founding_membership(world, node, cluster)
+    founding_membership(context, node, cluster)
 }
 
+/// Creates the membership of a cluster's founder, with a new CA and a node certificate signed by
+/// it.
 pub(crate) fn founding_membership(
-    world: &NodeContext,
+    context: &NodeContext,
     node: NodeId,
     cluster: ClusterId,
 ) -> Result<Membership, NodeError> {
-    let now = world.clock.now();
-    let authority = CertificateAuthority::make(cluster, 1, now)?;
+    let now = context.clock.now();
+    let authority = CertificateAuthority::generate(cluster, 1, now)?;
     let key = NodeKey::generate()?;
-    let identity = PeerIdentity::of_node(cluster, node, world.settings.roles);
+    let identity = PeerIdentity::for_node(cluster, node, context.settings.roles);
     let certificate = authority.issue(&identity, &key.public(), now)?;
     Ok(Membership {
         cluster,
-        cluster_name: world.settings.cluster_name.clone(),
-        configured_name: world.settings.cluster_name.clone(),
+        cluster_name: context.settings.cluster_name.clone(),
+        configured_name: context.settings.cluster_name.clone(),
         node,
-        roles: world.settings.roles,
+        roles: context.settings.roles,
         election_slot: 0,
         stage: MemberStage::Forming(SecretKey::new(authority.key_bytes().to_vec())),
         credentials: StoredCredentials {
             key: SecretKey::new(key.bytes().to_vec()),
             certificate: certificate.to_vec(),
             authorities: vec![(1, authority.certificate().to_vec())],
-            issued: now,
+            issued_at: now,
         },
         peers: Vec::new(),
     })
 }
 
-pub(crate) fn new_node_id(world: &NodeContext) -> NodeId {
-    NodeId::drawn(world.surroundings.random() as u64)
+pub(crate) fn new_node_id(context: &NodeContext) -> NodeId {
+    NodeId::from_random(context.platform.random() as u64)
 }

@@ -1,4 +1,5 @@
-//! Takes note of every entry for those who follow.
+//! Records the view changes of each applied Raft entry in a ring buffer, from which replicants poll
+//! them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,27 +12,27 @@ use tokio::sync::watch;
 use super::ring::{FeedPosition, Ring, RingEntry, RingRange};
 use crate::state::observer::ApplyObserver;
 
-/// What the core keeps of the last entries.
+/// Size limit of the ring, unless entries are pinned.
 const RING_BYTES: usize = 64 << 20;
 /// Changes per response. Larger entries are paged.
-const ANSWER_BYTES: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// An observer that hands every step on to another one, too.
+/// An apply observer that records each entry for the feed, then passes it on to the observer it
+/// wraps.
 pub(crate) struct FeedLog {
-    /// None while the cluster has no replicants: nobody could follow, and a core alone
-    /// stays small.
+    /// `None` while the cluster has no replicants, which saves the ring's memory.
     ring: Mutex<Option<Ring>>,
-    /// Counts the entries.
+    /// Incremented for every applied entry and restored snapshot, to wake long polls.
     changed: watch::Sender<u64>,
-    next: Arc<dyn ApplyObserver>,
+    inner: Arc<dyn ApplyObserver>,
 }
 
 impl FeedLog {
-    pub(crate) fn new(next: Arc<dyn ApplyObserver>) -> Self {
+    pub(crate) fn new(inner: Arc<dyn ApplyObserver>) -> Self {
         Self {
             ring: Mutex::default(),
             changed: watch::Sender::new(0),
-            next,
+            inner,
         }
     }
 
@@ -42,51 +43,57 @@ impl FeedLog {
     /// Captures a snapshot for `node` and pins the entries that follow it. The caller's borrow
     /// of `state` keeps entries from being applied in between.
     pub(crate) fn begin_snapshot(&self, node: NodeId, state: &ClusterState) -> StateSnapshot {
-        if let Some(ring) = &mut *self.locked() {
+        if let Some(ring) = &mut *self.lock_ring() {
             ring.pin(node, state.revision());
         }
-        state.view_image()
+        state.view_snapshot()
     }
 
     pub(crate) fn renew_pin(&self, node: NodeId) {
-        if let Some(ring) = &mut *self.locked() {
+        if let Some(ring) = &mut *self.lock_ring() {
             ring.renew_pin(node);
         }
     }
 
-    /// Reads from the follower's position and moves its pin there.
-    pub(crate) fn after(
+    /// Reads the changes after the poll's position and moves the pin of `node` there.
+    pub(crate) fn read_after(
         &self,
         node: NodeId,
-        follow: &FeedPoll,
+        poll: &FeedPoll,
     ) -> Result<Option<RingRange>, ResyncReason> {
-        let offset = usize::try_from(follow.offset).unwrap_or(usize::MAX);
-        match &mut *self.locked() {
+        let offset = usize::try_from(poll.offset).unwrap_or(usize::MAX);
+        match &mut *self.lock_ring() {
             Some(ring) => {
-                ring.pin(node, follow.after);
-                ring.after(node, follow.after, follow.chain, offset, ANSWER_BYTES)
+                ring.pin(node, poll.after);
+                ring.read_after(
+                    node,
+                    poll.after,
+                    poll.chain_hash,
+                    offset,
+                    MAX_RESPONSE_BYTES,
+                )
             }
-            // The state has not come to the entry that lets the replicant in.
+            // This core has not yet applied the entry that admitted the replicant.
             None => Ok(None),
         }
     }
 
-    pub(crate) fn end(&self) -> Option<Revision> {
-        self.locked().as_ref().map(|ring| ring.end().revision)
+    pub(crate) fn last_revision(&self) -> Option<Revision> {
+        self.lock_ring().as_ref().map(|ring| ring.end().revision)
     }
 
-    fn locked(&self) -> MutexGuard<'_, Option<Ring>> {
-        // A ring that is half changed is seen at the next entry, which panics.
+    fn lock_ring(&self) -> MutexGuard<'_, Option<Ring>> {
+        // Poisoning can be ignored: a half-updated ring fails the gap assertion at the next entry.
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, state: &ClusterState, applied: Option<&Applied>) {
-        let mut ring = self.locked();
+    fn record(&self, state: &ClusterState, applied: Option<&Applied>) {
+        let mut ring = self.lock_ring();
         if !state.view().has_replicants() {
             *ring = None;
         } else if let Some(ring) = &mut *ring {
             ring.push(RingEntry {
-                mark: mark_of(state),
+                position: position_of(state),
                 changes: match applied {
                     Some(applied) if !applied.changes.is_empty() => {
                         feed::encode_changes(&applied.changes)
@@ -96,11 +103,11 @@ impl FeedLog {
                 notices: applied.map_or_else(Vec::new, |applied| applied.notices.clone()),
             });
         } else {
-            *ring = Some(Ring::new(mark_of(state), RING_BYTES));
+            *ring = Some(Ring::new(position_of(state), RING_BYTES));
         }
     }
 
-    fn tell(&self) {
+    fn notify_changed(&self) {
         self.changed
             .send_modify(|count| *count = count.wrapping_add(1));
     }
@@ -109,28 +116,28 @@ impl FeedLog {
 impl ApplyObserver for FeedLog {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
         tracing::trace!(
-            target: feed::VIEW_EVENTS,
+            target: feed::VIEW_LOG_TARGET,
             revision = %state.revision(),
             digest = %state.view().digest(),
             "applied"
         );
-        self.note(state, applied);
-        self.tell();
-        self.next.applied(state, applied);
+        self.record(state, applied);
+        self.notify_changed();
+        self.inner.applied(state, applied);
     }
 
     fn restored(&self, state: &ClusterState) {
-        let is_followed = state.view().has_replicants();
-        *self.locked() = is_followed.then(|| Ring::new(mark_of(state), RING_BYTES));
-        self.tell();
-        self.next.restored(state);
+        let has_replicants = state.view().has_replicants();
+        *self.lock_ring() = has_replicants.then(|| Ring::new(position_of(state), RING_BYTES));
+        self.notify_changed();
+        self.inner.restored(state);
     }
 }
 
-fn mark_of(state: &ClusterState) -> FeedPosition {
+fn position_of(state: &ClusterState) -> FeedPosition {
     FeedPosition {
         revision: state.revision(),
-        chain: state.chain(),
+        chain: state.chain_hash(),
         digest: state.view().digest(),
     }
 }

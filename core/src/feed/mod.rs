@@ -1,13 +1,18 @@
-//! What replicants follow: the changes of the last entries, and a view to begin with.
+//! The feed: the ordered stream of view changes that replicants poll from a core.
 //!
 //! ```text
-//! apply ── FeedLog ── Ring ──┐
-//!                            ├── FeedServer ── Steps, pieces of a snapshot ── replicant
-//! leader ── watermark ───────┘        `── Followers: how far they are, and that they live
+//! applied entries ──> FeedLog (Ring) ──┐
+//!                                      ├──> FeedServer ── updates, snapshot chunks ──> replicant
+//! leader ──> visibility watermark ─────┘         `──> FeedSubscribers: progress, liveness
 //! ```
 //!
-//! Every core has the same revisions, so a replicant that loses its core goes on with
-//! another one where it was.
+//! Revisions are the same on every core, so a replicant that loses its core resumes at the same
+//! position on another.
+//!
+//! - `log`, `ring`, `pins`: the in-memory buffer of recent entries.
+//! - `server`: serves polls, snapshot requests and proposals.
+//! - `subscribers`: the progress and lease status of each polling replicant.
+//! - `transfers`: snapshots being sent in chunks.
 
 mod log;
 mod pins;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_model::ids::{NodeId, Revision};
 use tokio::time::Instant;
 
-use super::transfers::ABANDONED;
+use super::transfers::ABANDON_TIMEOUT;
 
 /// One pin per replicant. A pin expires unless the replicant keeps sending requests.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ impl Pins {
     pub(super) fn set(&mut self, node: NodeId, revision: Revision, now: Instant) {
         let pin = Pin {
             revision,
-            expires_at: now + ABANDONED,
+            expires_at: now + ABANDON_TIMEOUT,
         };
         if let Some(previous) = self.by_node.insert(node, pin) {
             self.by_revision.remove(&(previous.revision, node));
@@ -35,7 +35,7 @@ impl Pins {
 
     pub(super) fn renew(&mut self, node: NodeId, now: Instant) {
         if let Some(pin) = self.by_node.get_mut(&node) {
-            pin.expires_at = now + ABANDONED;
+            pin.expires_at = now + ABANDON_TIMEOUT;
         }
     }
 

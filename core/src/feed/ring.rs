@@ -1,4 +1,6 @@
-//! The last entries, as replicants are told of them.
+//! A size-limited buffer of the most recent Raft entries, in the form that replicants receive:
+//! encoded view changes, and notices addressed to individual nodes. Revisions in the ring are
+//! contiguous.
 
 use std::collections::VecDeque;
 
@@ -9,27 +11,30 @@ use tokio::time::Instant;
 
 use super::pins::Pins;
 
-/// Where a view can be in the history of the cluster.
+/// A point in the cluster's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FeedPosition {
     pub(crate) revision: Revision,
+    /// Hash chained over all entries up to `revision`. Tells diverged histories apart.
     pub(crate) chain: Digest,
-    /// Of the view there.
+    /// Digest of the view at `revision`.
     pub(crate) digest: Digest,
 }
 
-/// One entry.
+/// The effects of one Raft entry.
 #[derive(Debug, Clone)]
 pub(crate) struct RingEntry {
-    pub(crate) mark: FeedPosition,
-    /// Encoded; empty if nothing changed.
+    pub(crate) position: FeedPosition,
+    /// The encoded view changes; empty if there are none.
     pub(crate) changes: Vec<u8>,
+    /// Notices, each with the node it is addressed to.
     pub(crate) notices: Vec<(NodeId, Notice)>,
 }
 
-/// All that a follower gets at once.
+/// The consecutive entries that go into one poll response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RingRange {
+    /// The replicant's position once it has applied `changes`.
     pub(crate) end: FeedPosition,
     pub(crate) changes: Vec<Vec<u8>>,
     /// A page of the entry after `end`, if that is too large for one response.
@@ -39,49 +44,53 @@ pub(crate) struct RingRange {
 
 /// Pinned entries may grow the ring to this multiple of its limit.
 const PINNED_GROWTH: usize = 8;
-/// What an entry takes besides its changes, about.
-const STEP_BYTES: usize = 128;
+/// Approximate memory used by an entry, excluding its changes and notices.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// Holds entries without a gap, and lets the oldest go when they are too much.
+/// Holds consecutive entries and evicts the oldest when they exceed `max_bytes`.
 #[derive(Debug)]
 pub(crate) struct Ring {
-    /// What lies right before the first step.
+    /// The position immediately before the oldest entry.
     base: FeedPosition,
-    steps: VecDeque<RingEntry>,
+    entries: VecDeque<RingEntry>,
     bytes: usize,
-    limit: usize,
+    max_bytes: usize,
     pins: Pins,
 }
 
 impl RingEntry {
-    fn weight(&self) -> usize {
-        let notices = self.notices.iter().map(|(_, notice)| notice.weight());
-        STEP_BYTES + self.changes.len() + notices.sum::<usize>()
+    fn size_bytes(&self) -> usize {
+        let notices = self.notices.iter().map(|(_, notice)| notice.size_bytes());
+        ENTRY_OVERHEAD_BYTES + self.changes.len() + notices.sum::<usize>()
     }
 }
 
 impl Ring {
-    pub(crate) fn new(base: FeedPosition, limit: usize) -> Self {
+    pub(crate) fn new(base: FeedPosition, max_bytes: usize) -> Self {
         Self {
             base,
-            steps: VecDeque::new(),
+            entries: VecDeque::new(),
             bytes: 0,
-            limit,
+            max_bytes,
             pins: Pins::default(),
         }
     }
 
     pub(crate) fn end(&self) -> FeedPosition {
-        self.steps.back().map_or(self.base, |step| step.mark)
+        self.entries
+            .back()
+            .map_or(self.base, |entry| entry.position)
     }
 
+    /// Appends an entry.
+    ///
     /// # Panics
-    /// If entries are missing in between.
-    pub(crate) fn push(&mut self, step: RingEntry) {
+    /// If the entry does not directly follow the newest one.
+    pub(crate) fn push(&mut self, entry: RingEntry) {
         let expected = self.end().revision.next();
-        assert_eq!(step.mark.revision, expected, "a gap in the feed");
-        self.bytes += step.weight();
-        self.steps.push_back(step);
+        assert_eq!(entry.position.revision, expected, "a gap in the feed");
+        self.bytes += entry.size_bytes();
+        self.entries.push_back(entry);
         self.evict();
     }
 
@@ -98,82 +107,85 @@ impl Ring {
     /// Evicts the oldest entries, but never the newest one, whatever its size.
     fn evict(&mut self) {
         let now = Instant::now();
-        while self.steps.len() > 1 {
+        while self.entries.len() > 1 {
             let base = self.base.revision;
             let limit = match self.pins.lowest(base, now) == Some(base) {
-                true => self.limit.saturating_mul(PINNED_GROWTH),
-                false => self.limit,
+                true => self.max_bytes.saturating_mul(PINNED_GROWTH),
+                false => self.max_bytes,
             };
             if self.bytes <= limit {
                 break;
             }
-            if let Some(oldest) = self.steps.pop_front() {
-                self.bytes -= oldest.weight();
-                self.base = oldest.mark;
+            if let Some(oldest) = self.entries.pop_front() {
+                self.bytes -= oldest.size_bytes();
+                self.base = oldest.position;
             }
         }
     }
 
-    /// What that node has to know after it has come to that revision with that chain, as
-    /// much as goes into one answer; none if there is nothing. Skips `offset` bytes of the first
-    /// entry's changes.
-    pub(crate) fn after(
+    /// Returns about `max_bytes` of the changes and notices for `node` that follow `revision`, or
+    /// `None` if there are no newer entries. Skips `offset` bytes of the first entry's changes.
+    pub(crate) fn read_after(
         &self,
         node: NodeId,
         revision: Revision,
         chain: Digest,
         mut offset: usize,
-        most_bytes: usize,
+        max_bytes: usize,
     ) -> Result<Option<RingRange>, ResyncReason> {
-        let first = self.place_after(revision, chain)?;
-        let mut stretch = RingRange {
-            end: first
+        let first_index = self.index_after(revision, chain)?;
+        let mut range = RingRange {
+            end: first_index
                 .checked_sub(1)
-                .map_or(self.base, |before| self.steps[before].mark),
+                .map_or(self.base, |previous| self.entries[previous].position),
             changes: Vec::new(),
             partial: Vec::new(),
             notices: Vec::new(),
         };
         let mut bytes = 0;
         let mut is_empty = true;
-        for step in self.steps.range(first..) {
-            let changes = step.changes.get(std::mem::take(&mut offset)..);
-            let changes = changes.ok_or(ResyncReason::OtherHistory)?;
-            if is_empty && changes.len() > most_bytes {
-                stretch.partial = changes[..most_bytes].to_vec();
-                return Ok(Some(stretch));
+        for entry in self.entries.range(first_index..) {
+            let changes = entry.changes.get(std::mem::take(&mut offset)..);
+            let changes = changes.ok_or(ResyncReason::HistoryMismatch)?;
+            if is_empty && changes.len() > max_bytes {
+                range.partial = changes[..max_bytes].to_vec();
+                return Ok(Some(range));
             }
-            let own = step.notices.iter().filter(|(to, _)| *to == node);
-            let own = own.map(|(_, notice)| notice);
-            bytes += changes.len() + own.clone().map(Notice::weight).sum::<usize>();
-            if !is_empty && bytes > most_bytes {
+            let node_notices = entry
+                .notices
+                .iter()
+                .filter(|(recipient, _)| *recipient == node);
+            let node_notices = node_notices.map(|(_, notice)| notice);
+            bytes += changes.len() + node_notices.clone().map(Notice::size_bytes).sum::<usize>();
+            if !is_empty && bytes > max_bytes {
                 break;
             }
             is_empty = false;
-            stretch.end = step.mark;
+            range.end = entry.position;
             if !changes.is_empty() {
-                stretch.changes.push(changes.to_vec());
+                range.changes.push(changes.to_vec());
             }
-            stretch.notices.extend(own.cloned());
+            range.notices.extend(node_notices.cloned());
         }
-        Ok((!is_empty).then_some(stretch))
+        Ok((!is_empty).then_some(range))
     }
 
-    /// The place of the first step that follows there.
-    fn place_after(&self, revision: Revision, chain: Digest) -> Result<usize, ResyncReason> {
-        let Some(place) = revision.get().checked_sub(self.base.revision.get()) else {
+    /// Returns the index of the entry after `revision`, provided that `chain` matches this core's
+    /// history.
+    fn index_after(&self, revision: Revision, chain: Digest) -> Result<usize, ResyncReason> {
+        let Some(index) = revision.get().checked_sub(self.base.revision.get()) else {
             return Err(ResyncReason::TooFarBehind);
         };
-        let place = usize::try_from(place).unwrap_or(usize::MAX);
-        let known = match place.checked_sub(1) {
+        let index = usize::try_from(index).unwrap_or(usize::MAX);
+        let position = match index.checked_sub(1) {
             None => Some(self.base),
-            Some(before) => self.steps.get(before).map(|step| step.mark),
+            Some(previous) => self.entries.get(previous).map(|entry| entry.position),
         };
-        match known {
-            Some(known) if known.chain == chain => Ok(place),
-            Some(_) => Err(ResyncReason::OtherHistory),
-            // A core that is behind has to catch up first.
-            None => Ok(self.steps.len()),
+        match position {
+            Some(position) if position.chain == chain => Ok(index),
+            Some(_) => Err(ResyncReason::HistoryMismatch),
+            // The replicant is ahead of this core, which has nothing to send until it catches up.
+            None => Ok(self.entries.len()),
         }
     }
 }
@@ -187,12 +199,12 @@ mod tests {
     use quorate_model::topic::name::TopicName;
 
     use super::*;
-    use crate::feed::transfers::ABANDONED;
+    use crate::feed::transfers::ABANDON_TIMEOUT;
 
     const NODE: NodeId = NodeId::new(1);
-    const ALL: usize = usize::MAX;
+    const UNLIMITED: usize = usize::MAX;
 
-    fn mark(revision: u64) -> FeedPosition {
+    fn position(revision: u64) -> FeedPosition {
         FeedPosition {
             revision: Revision::new(revision),
             chain: Digest::new(u128::from(revision) + 1_000),
@@ -200,13 +212,13 @@ mod tests {
         }
     }
 
-    /// Entries 11 to `end`, of which each second one changed something.
+    /// A ring with entries 11 to `end`. Only even revisions have changes.
     fn ring(end: u64, limit: usize) -> Ring {
-        let mut ring = Ring::new(mark(10), limit);
+        let mut ring = Ring::new(position(10), limit);
         for revision in 11..=end {
             let changes = if revision % 2 == 0 { 10 } else { 0 };
             ring.push(RingEntry {
-                mark: mark(revision),
+                position: position(revision),
                 changes: vec![revision as u8; changes],
                 notices: Vec::new(),
             });
@@ -214,90 +226,107 @@ mod tests {
         ring
     }
 
-    fn after(ring: &Ring, revision: u64, most: usize) -> Result<Option<RingRange>, ResyncReason> {
-        ring.after(NODE, Revision::new(revision), mark(revision).chain, 0, most)
+    fn read_after(
+        ring: &Ring,
+        revision: u64,
+        max_bytes: usize,
+    ) -> Result<Option<RingRange>, ResyncReason> {
+        ring.read_after(
+            NODE,
+            Revision::new(revision),
+            position(revision).chain,
+            0,
+            max_bytes,
+        )
     }
 
     #[test]
-    fn a_follower_gets_all_that_it_does_not_have() {
-        let ring = ring(20, ALL);
-        let stretch = after(&ring, 10, ALL).unwrap().unwrap();
-        assert_eq!(stretch.end, mark(20));
-        let first: Vec<u8> = stretch.changes.iter().map(|changes| changes[0]).collect();
-        assert_eq!(first, [12, 14, 16, 18, 20]);
-        let rest = after(&ring, 18, ALL).unwrap().unwrap();
-        assert_eq!((rest.end, rest.changes.len()), (mark(20), 1));
-        assert_eq!(after(&ring, 20, ALL), Ok(None));
-        // Another core told it more than this one has.
-        assert_eq!(after(&ring, 25, ALL), Ok(None));
+    fn read_returns_all_entries_after_the_position() {
+        let ring = ring(20, UNLIMITED);
+        let range = read_after(&ring, 10, UNLIMITED).unwrap().unwrap();
+        assert_eq!(range.end, position(20));
+        let first_bytes: Vec<u8> = range.changes.iter().map(|changes| changes[0]).collect();
+        assert_eq!(first_bytes, [12, 14, 16, 18, 20]);
+        let rest = read_after(&ring, 18, UNLIMITED).unwrap().unwrap();
+        assert_eq!((rest.end, rest.changes.len()), (position(20), 1));
+        assert_eq!(read_after(&ring, 20, UNLIMITED), Ok(None));
+        // The replicant got further on another core.
+        assert_eq!(read_after(&ring, 25, UNLIMITED), Ok(None));
     }
 
     #[test]
-    fn a_little_at_a_time_comes_to_the_same() {
-        let ring = ring(20, ALL);
-        let (mut at, mut changes) = (10, Vec::new());
-        while let Some(stretch) = after(&ring, at, 15).unwrap() {
-            assert!(stretch.changes.len() <= 1);
-            changes.extend(stretch.changes);
-            at = stretch.end.revision.get();
+    fn small_reads_add_up_to_one_large_read() {
+        let ring = ring(20, UNLIMITED);
+        let (mut revision, mut changes) = (10, Vec::new());
+        while let Some(range) = read_after(&ring, revision, 15).unwrap() {
+            assert!(range.changes.len() <= 1);
+            changes.extend(range.changes);
+            revision = range.end.revision.get();
         }
-        assert_eq!(after(&ring, 10, ALL).unwrap().unwrap().changes, changes);
+        assert_eq!(
+            read_after(&ring, 10, UNLIMITED).unwrap().unwrap().changes,
+            changes
+        );
     }
 
     #[test]
-    fn who_is_too_late_or_of_another_history_begins_anew() {
-        let ring = ring(60, 20 * STEP_BYTES);
-        assert!(ring.bytes <= ring.limit && ring.steps.len() >= 15);
+    fn evicted_position_or_chain_mismatch_requires_a_snapshot() {
+        let ring = ring(60, 20 * ENTRY_OVERHEAD_BYTES);
+        assert!(ring.bytes <= ring.max_bytes && ring.entries.len() >= 15);
         let oldest = ring.base.revision.get();
-        assert!(after(&ring, oldest, ALL).is_ok());
+        assert!(read_after(&ring, oldest, UNLIMITED).is_ok());
         assert_eq!(
-            after(&ring, oldest - 1, ALL),
+            read_after(&ring, oldest - 1, UNLIMITED),
             Err(ResyncReason::TooFarBehind)
         );
         for revision in [oldest, oldest + 1, 60] {
-            let other = ring.after(NODE, Revision::new(revision), Digest::new(1), 0, ALL);
-            assert_eq!(other, Err(ResyncReason::OtherHistory));
+            let result =
+                ring.read_after(NODE, Revision::new(revision), Digest::new(1), 0, UNLIMITED);
+            assert_eq!(result, Err(ResyncReason::HistoryMismatch));
         }
     }
 
     #[test]
     fn large_entry_does_not_reset_the_ring() {
-        let mut ring = ring(20, ALL);
+        let mut ring = ring(20, UNLIMITED);
         ring.push(RingEntry {
-            mark: mark(21),
+            position: position(21),
             changes: vec![0; 32 << 20],
             notices: Vec::new(),
         });
-        assert_eq!(after(&ring, 10, ALL).unwrap().unwrap().end, mark(21));
-        assert_eq!(after(&ring, 21, ALL), Ok(None));
-        assert_eq!(ring.end(), mark(21));
+        assert_eq!(
+            read_after(&ring, 10, UNLIMITED).unwrap().unwrap().end,
+            position(21)
+        );
+        assert_eq!(read_after(&ring, 21, UNLIMITED), Ok(None));
+        assert_eq!(ring.end(), position(21));
     }
 
     #[test]
-    fn notices_are_for_one_node() {
-        let notice = |client: &str| Notice::Taken {
+    fn notices_go_only_to_their_recipient() {
+        let notice = |client: &str| Notice::TakenOver {
             client: ClientId::new(client).unwrap(),
             epoch: Epoch::new(Revision::new(11)),
         };
-        let mut ring = Ring::new(mark(10), ALL);
+        let mut ring = Ring::new(position(10), UNLIMITED);
         ring.push(RingEntry {
-            mark: mark(11),
+            position: position(11),
             changes: Vec::new(),
             notices: vec![(NODE, notice("a")), (NodeId::new(2), notice("b"))],
         });
-        let stretch = after(&ring, 10, ALL).unwrap().unwrap();
-        assert_eq!(stretch.notices, [notice("a")]);
+        let range = read_after(&ring, 10, UNLIMITED).unwrap().unwrap();
+        assert_eq!(range.notices, [notice("a")]);
     }
 
     #[test]
-    fn wills_count_as_much_as_they_take() {
+    fn will_payloads_count_towards_size_limits() {
         let message = Message {
             qos: QoS::AtMostOnce,
             payload: vec![0; 1_000],
             properties: Vec::new(),
             expires: None,
         };
-        let mut ring = Ring::new(mark(10), ALL);
+        let mut ring = Ring::new(position(10), UNLIMITED);
         for revision in 11..=20 {
             let will = Notice::WillDue {
                 client: ClientId::new("c").unwrap(),
@@ -311,21 +340,21 @@ mod tests {
                 epoch: Epoch::new(Revision::new(1)),
             };
             ring.push(RingEntry {
-                mark: mark(revision),
+                position: position(revision),
                 changes: Vec::new(),
                 notices: vec![(NODE, will)],
             });
         }
         assert!(ring.bytes > 10_000);
-        let stretch = after(&ring, 10, 3_500).unwrap().unwrap();
-        assert_eq!(stretch.notices.len(), 3);
+        let range = read_after(&ring, 10, 3_500).unwrap().unwrap();
+        assert_eq!(range.notices.len(), 3);
     }
 
     #[test]
     #[should_panic(expected = "a gap in the feed")]
-    fn nothing_is_left_out() {
-        ring(12, ALL).push(RingEntry {
-            mark: mark(14),
+    fn push_panics_on_a_revision_gap() {
+        ring(12, UNLIMITED).push(RingEntry {
+            position: position(14),
             changes: Vec::new(),
             notices: Vec::new(),
         });
@@ -334,7 +363,7 @@ mod tests {
     fn append(ring: &mut Ring, entries: usize, changes: &[u8]) {
         for _ in 0..entries {
             ring.push(RingEntry {
-                mark: mark(ring.end().revision.get() + 1),
+                position: position(ring.end().revision.get() + 1),
                 changes: changes.to_vec(),
                 notices: Vec::new(),
             });
@@ -346,41 +375,45 @@ mod tests {
         let mut ring = ring(12, 10);
         let changes: Vec<u8> = (0..250).collect();
         append(&mut ring, 1, &changes);
-        let read = |offset| ring.after(NODE, Revision::new(12), mark(12).chain, offset, 100);
+        let read =
+            |offset| ring.read_after(NODE, Revision::new(12), position(12).chain, offset, 100);
         for offset in [0, 100] {
             let page = read(offset).unwrap().unwrap();
-            assert_eq!((page.end, page.changes.len()), (mark(12), 0));
+            assert_eq!((page.end, page.changes.len()), (position(12), 0));
             assert_eq!(page.partial, changes[offset..offset + 100]);
         }
         let last = read(200).unwrap().unwrap();
-        assert_eq!((last.end, last.partial.len()), (mark(13), 0));
+        assert_eq!((last.end, last.partial.len()), (position(13), 0));
         assert_eq!(last.changes, [&changes[200..]]);
-        assert_eq!(read(251), Err(ResyncReason::OtherHistory));
+        assert_eq!(read(251), Err(ResyncReason::HistoryMismatch));
     }
 
     #[tokio::test(start_paused = true)]
     async fn slow_snapshot_continues_into_streaming_after_the_ring_wraps() {
-        let mut ring = ring(10, 10 * STEP_BYTES);
+        let mut ring = ring(10, 10 * ENTRY_OVERHEAD_BYTES);
         ring.pin(NODE, Revision::new(10));
         for _ in 0..5 {
-            tokio::time::advance(ABANDONED / 2).await;
+            tokio::time::advance(ABANDON_TIMEOUT / 2).await;
             append(&mut ring, 10, &[]);
             ring.renew_pin(NODE);
         }
-        assert_eq!(after(&ring, 10, ALL).unwrap().unwrap().end, mark(60));
+        assert_eq!(
+            read_after(&ring, 10, UNLIMITED).unwrap().unwrap().end,
+            position(60)
+        );
         ring.pin(NODE, Revision::new(60));
-        assert_eq!(ring.bytes, ring.limit);
+        assert_eq!(ring.bytes, ring.max_bytes);
     }
 
     #[tokio::test(start_paused = true)]
     async fn pins_are_bounded_in_size_and_time() {
-        let mut ring = ring(10, 10 * STEP_BYTES);
+        let mut ring = ring(10, 10 * ENTRY_OVERHEAD_BYTES);
         ring.pin(NODE, Revision::new(10));
         ring.pin(NodeId::new(2), Revision::new(30));
         append(&mut ring, 10 * PINNED_GROWTH + 1, &[]);
-        assert_eq!(ring.base, mark(30));
-        tokio::time::advance(ABANDONED).await;
+        assert_eq!(ring.base, position(30));
+        tokio::time::advance(ABANDON_TIMEOUT).await;
         append(&mut ring, 1, &[]);
-        assert_eq!(ring.bytes, ring.limit);
+        assert_eq!(ring.bytes, ring.max_bytes);
     }
 }

@@ -1,4 +1,5 @@
-//! Answers replicants.
+//! Serves the feed RPCs of replicants: long polls for view changes, snapshot chunks, and proposals
+//! to relay to the leader. Each poll also counts as a heartbeat for the replicant's lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +22,17 @@ use super::transfers::Transfers;
 use crate::metrics::Role;
 use crate::state::core::Core;
 
-/// How long a question may be held back when there is no news. Whoever hears nothing for
-/// longer takes the core for dead.
-const HOLD: Duration = Duration::from_millis(300);
+/// How long a poll is held when there is nothing to send. Must stay well below the timeout after
+/// which a replicant switches to another core.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// A snapshot of so many takes a leader's time from those who wait for commits.
-const MANY_ROUTES: usize = 100_000;
+/// With this many routes, encoding a snapshot on the leader would delay commits.
+const LARGE_SNAPSHOT_ROUTES: usize = 100_000;
 
 pub(crate) struct FeedServer {
     core: Core,
     log: Arc<FeedLog>,
-    followers: Arc<FeedSubscribers>,
+    subscribers: Arc<FeedSubscribers>,
     transfers: Transfers,
     watermark: watch::Receiver<Revision>,
     refusals: Arc<RefusalLog>,
@@ -41,38 +42,44 @@ impl FeedServer {
     pub(crate) fn new(
         core: Core,
         log: Arc<FeedLog>,
-        followers: Arc<FeedSubscribers>,
+        subscribers: Arc<FeedSubscribers>,
         watermark: watch::Receiver<Revision>,
         refusals: Arc<RefusalLog>,
     ) -> Self {
         Self {
             core,
             log,
-            followers,
+            subscribers,
             transfers: Transfers::default(),
             watermark,
             refusals,
         }
     }
 
-    pub(crate) async fn answer(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
-        let answer = match FeedRequest::decode(request) {
-            Ok(_) if !self.is_member(from) => FeedResponse::Refused(FeedRefusal::Undecided {
-                detail: String::from("this core does not know of this life of the node yet"),
-            }),
-            Ok(FeedRequest::Follow(follow)) => self.follow(from, follow).await,
-            Ok(FeedRequest::Snapshot { piece: 0, .. }) if self.leaves_to_others(from.node) => {
-                FeedResponse::Refused(FeedRefusal::Leads)
+    pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
+        let response = match FeedRequest::decode(request) {
+            Ok(_) if !self.is_current_member(from) => {
+                FeedResponse::Refused(FeedRefusal::Unavailable {
+                    detail: String::from(
+                        "this core does not know this node yet, or its incarnation is superseded",
+                    ),
+                })
             }
-            Ok(FeedRequest::Snapshot { piece, moment }) => {
-                self.followers.hear(from.life(), moment, None);
+            Ok(FeedRequest::Poll(poll)) => self.poll(from, poll).await,
+            Ok(FeedRequest::Snapshot { chunk: 0, .. })
+                if self.should_redirect_snapshot(from.node) =>
+            {
+                FeedResponse::Refused(FeedRefusal::LeaderBusy)
+            }
+            Ok(FeedRequest::Snapshot { chunk, poll_seq }) => {
+                self.subscribers.record_poll(from.origin(), poll_seq, None);
                 self.log.renew_pin(from.node);
-                let image = || {
+                let capture_snapshot = || {
                     self.core
                         .read_stale(|state| self.log.begin_snapshot(from.node, state))
                         .value
                 };
-                self.transfers.piece(from.node, piece, image)
+                self.transfers.chunk(from.node, chunk, capture_snapshot)
             }
             Ok(FeedRequest::Propose { request }) => match self.propose(from.node, &request).await {
                 Ok(outcome) => FeedResponse::Proposed { outcome },
@@ -80,111 +87,120 @@ impl FeedServer {
             },
             Err(error) => FeedResponse::Refused(malformed(error)),
         };
-        if let FeedResponse::Refused(refusal) = &answer
+        if let FeedResponse::Refused(refusal) = &response
             && matches!(
                 refusal,
                 FeedRefusal::Malformed { .. } | FeedRefusal::NotAllowed { .. }
             )
         {
             let node = from.name.as_str();
-            self.refusals.request(node, &refusal.to_string());
+            self.refusals.record_request(node, &refusal.to_string());
         }
-        answer.encode().into()
+        response.encode().into()
     }
 
-    /// A certificate may outlive the membership that it was made for, and a connection the
-    /// life that opened it.
-    fn is_member(&self, from: &KnownPeer) -> bool {
-        let known = self.core.read_stale(|state| {
+    /// Whether the caller is a member whose incarnation has not been superseded. A certificate can
+    /// outlive its membership, and a connection the incarnation that opened it.
+    fn is_current_member(&self, from: &KnownPeer) -> bool {
+        let current = self.core.read_stale(|state| {
             let member = state.view().member(from.node);
             member.map(|member| member.incarnation)
         });
-        let is_over = known.value.is_some_and(|known| known > from.incarnation);
-        if is_over {
-            let detail = format!("it asks in its life {}, which is over", from.incarnation);
-            self.refusals.request(from.name.as_str(), &detail);
+        let is_superseded = current
+            .value
+            .is_some_and(|current| current > from.incarnation);
+        if is_superseded {
+            let detail = format!("incarnation {} has been superseded", from.incarnation);
+            self.refusals.record_request(from.name.as_str(), &detail);
         }
-        known.value.is_some() && !is_over
+        current.value.is_some() && !is_superseded
     }
 
-    /// Whether another core should give that replicant its snapshot. Who comes back has found
-    /// none.
-    fn leaves_to_others(&self, replicant: NodeId) -> bool {
+    /// Whether the leader should refuse a large snapshot so that another core serves it. A
+    /// replicant that asks again soon has found no other core, and is served.
+    fn should_redirect_snapshot(&self, replicant: NodeId) -> bool {
         let metrics = self.core.metrics();
-        let leads_others = metrics.role == Role::Leader && metrics.voters.len() > 1;
+        let leads_other_voters = metrics.role == Role::Leader && metrics.voters.len() > 1;
         let routes = self.core.read_stale(|state| state.view().route_count());
-        leads_others && routes.value >= MANY_ROUTES && self.transfers.turn_away(replicant)
+        leads_other_voters
+            && routes.value >= LARGE_SNAPSHOT_ROUTES
+            && self.transfers.try_redirect(replicant)
     }
 
-    /// Returns when there is something to be told, or after a while.
-    async fn follow(&self, from: &KnownPeer, follow: FeedPoll) -> FeedResponse {
-        let heeded = Some(follow.heeded);
-        self.followers.hear(from.life(), follow.moment, heeded);
-        self.transfers.end(from.node);
-        let until = Instant::now() + HOLD;
-        let (mut news, mut watermark) = (self.log.watch(), self.watermark.clone());
+    /// Long poll: returns on new entries, on a higher visibility watermark, or after
+    /// `LONG_POLL_TIMEOUT`.
+    async fn poll(&self, from: &KnownPeer, poll: FeedPoll) -> FeedResponse {
+        let processed = Some(poll.applied);
+        self.subscribers
+            .record_poll(from.origin(), poll.poll_seq, processed);
+        self.transfers.finish(from.node);
+        let deadline = Instant::now() + LONG_POLL_TIMEOUT;
+        let (mut log_changed, mut watermark) = (self.log.watch(), self.watermark.clone());
         loop {
-            news.borrow_and_update();
-            let known = *watermark.borrow_and_update();
-            // Before it is looked how far this core is, which is not less than the lease needs.
-            let leased = self.followers.leased(from.node);
-            let stretch = match self.log.after(from.node, &follow) {
-                Ok(stretch) => stretch,
-                Err(why) => return FeedResponse::StartOver(why),
+            log_changed.borrow_and_update();
+            let visible = *watermark.borrow_and_update();
+            // Read before the log's last revision, so that the reported `end` covers every entry
+            // that the lease depends on.
+            let granted_seq = self.subscribers.granted_seq(from.node);
+            let range = match self.log.read_after(from.node, &poll) {
+                Ok(range) => range,
+                Err(reason) => return FeedResponse::Resync(reason),
             };
-            let stretch = self.mutated(stretch);
-            let is_over = Instant::now() >= until;
-            if stretch.is_some() || known > follow.watermark || is_over {
-                let nothing = FeedUpdate {
-                    revision: follow.after,
-                    chain: follow.chain,
+            let range = self.apply_mutant(range);
+            let timed_out = Instant::now() >= deadline;
+            if range.is_some() || visible > poll.watermark || timed_out {
+                let empty_update = FeedUpdate {
+                    revision: poll.after,
+                    chain_hash: poll.chain_hash,
                     digest: None,
                     changes: Vec::new(),
                     partial: Vec::new(),
                     notices: Vec::new(),
-                    end: self.log.end().unwrap_or(follow.after),
-                    watermark: known,
-                    leased,
+                    core_revision: self.log.last_revision().unwrap_or(poll.after),
+                    watermark: visible,
+                    leased_poll_seq: granted_seq,
                 };
-                return FeedResponse::Steps(match stretch {
-                    None => nothing,
-                    Some(stretch) => FeedUpdate {
-                        revision: stretch.end.revision,
-                        chain: stretch.end.chain,
-                        digest: Some(stretch.end.digest),
-                        changes: stretch.changes,
-                        partial: stretch.partial,
-                        notices: stretch.notices,
-                        ..nothing
+                return FeedResponse::Update(match range {
+                    None => empty_update,
+                    Some(range) => FeedUpdate {
+                        revision: range.end.revision,
+                        chain_hash: range.end.chain,
+                        digest: Some(range.end.digest),
+                        changes: range.changes,
+                        partial: range.partial,
+                        notices: range.notices,
+                        ..empty_update
                     },
                 });
             }
             tokio::select! {
-                // When this core's life ends, there is nothing more to be told.
-                Ok(()) = news.changed() => {}
+                // These channels close when the core's incarnation ends; the timeout then ends the
+                // poll.
+                Ok(()) = log_changed.changed() => {}
                 Ok(()) = watermark.changed() => {}
-                () = tokio::time::sleep_until(until) => {}
+                () = tokio::time::sleep_until(deadline) => {}
             }
         }
     }
 
-    fn mutated(&self, stretch: Option<RingRange>) -> Option<RingRange> {
-        let mut stretch = stretch?;
-        // Not always, or nobody would get anywhere.
-        let is_misled = stretch.end.revision.get().is_multiple_of(64);
-        let is_mutant = self.core.planted().is(Mutant::FeedOffByOne);
-        if is_mutant && is_misled && !stretch.changes.is_empty() {
-            stretch.changes.remove(0);
+    /// Injects the `FeedOffByOne` test bug, if it is enabled: omits one entry's changes.
+    fn apply_mutant(&self, range: Option<RingRange>) -> Option<RingRange> {
+        let mut range = range?;
+        // Only occasionally, or no replicant would make progress.
+        let is_affected = range.end.revision.get().is_multiple_of(64);
+        let is_mutant = self.core.mutant().is(Mutant::FeedOffByOne);
+        if is_mutant && is_affected && !range.changes.is_empty() {
+            range.changes.remove(0);
         }
-        Some(stretch)
+        Some(range)
     }
 
-    /// Has the leader write what a replicant wants. Whoever gets no answer asks again, and
-    /// is answered as the first time.
+    /// Relays a replicant's request to the leader. Retries are deduplicated and get the original
+    /// outcome.
     async fn propose(&self, from: NodeId, bytes: &[u8]) -> Result<Vec<u8>, FeedRefusal> {
         let request = wire::decode_request(bytes).map_err(malformed)?;
         if request.origin.node != from {
-            let detail = format!("node {from} proposes in the name of {}", request.origin);
+            let detail = format!("node {from} cannot propose on behalf of {}", request.origin);
             return Err(FeedRefusal::NotAllowed { detail });
         }
         check_commands(&request)?;
@@ -198,7 +214,7 @@ fn check_commands(request: &Request) -> Result<(), FeedRefusal> {
     match commands.find(|command| !rules::may_replicant_propose(node, command)) {
         None => Ok(()),
         Some(_) => Err(FeedRefusal::NotAllowed {
-            detail: String::from("it is for cores to propose"),
+            detail: String::from("only cores may propose this command"),
         }),
     }
 }

@@ -1,4 +1,5 @@
-//! Who follows this core, how far it is, and when it was last heard of.
+//! Tracks the replicants that poll this core's feed: their latest poll, the revision they have
+//! processed, and how much of this the leader knows. The lease agent reports both to the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,123 +9,129 @@ use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Who says nothing for so long has gone to another core, or nowhere.
-const SILENT: Duration = Duration::from_secs(3);
+/// A subscriber that is idle for this long has switched cores or died, and is removed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct FeedSubscribers {
-    all: Mutex<BTreeMap<NodeId, Follower>>,
-    /// Somebody is further than the leader was told.
+    by_node: Mutex<BTreeMap<NodeId, Subscriber>>,
+    /// Signalled when a subscriber has progress that the leader does not know of.
     pub(crate) progressed: Notify,
-    /// Somebody is here of whom the leader has not heard.
+    /// Signalled when a subscriber needs its first lease.
     pub(crate) arrived: Notify,
 }
 
 #[derive(Debug)]
-struct Follower {
+struct Subscriber {
     incarnation: Incarnation,
-    heard: Instant,
-    /// Its last question.
-    moment: u64,
-    /// The last one that the leader knows of.
-    leased: Option<u64>,
-    heeded: Revision,
-    told: Option<Revision>,
+    last_seen: Instant,
+    /// Sequence number of the latest poll.
+    poll_seq: u64,
+    /// Sequence number of the latest poll for which the leader granted a lease.
+    granted_seq: Option<u64>,
+    /// The highest revision that the replicant has applied and acted on.
+    processed: Revision,
+    /// The value of `processed` last reported to the leader.
+    reported: Option<Revision>,
 }
 
-/// What the leader is to know of: the lives, with the question that each was heard by.
+/// Incarnations whose leases are to be renewed, each with the sequence number of its latest poll.
 pub(crate) type SubscriberReport = Vec<(Origin, u64)>;
 
 impl FeedSubscribers {
-    /// Takes note of a question, and of how far it says that the node is.
-    pub(crate) fn hear(&self, from: Origin, moment: u64, heeded: Option<Revision>) {
-        let mut all = self.locked();
-        let follower = all
+    /// Records a request from a replicant. `processed` is `None` for snapshot requests.
+    pub(crate) fn record_poll(&self, from: Origin, poll_seq: u64, processed: Option<Revision>) {
+        let mut subscribers = self.lock();
+        let subscriber = subscribers
             .entry(from.node)
-            .or_insert_with(|| Follower::new(from.incarnation));
-        if follower.incarnation != from.incarnation {
-            *follower = Follower::new(from.incarnation);
+            .or_insert_with(|| Subscriber::new(from.incarnation));
+        if subscriber.incarnation != from.incarnation {
+            *subscriber = Subscriber::new(from.incarnation);
         }
-        // Who is still getting a snapshot asks often, and needs no lease before it has it.
-        if follower.leased.is_none() && heeded.is_some() {
+        // Snapshot requests are frequent, and the replicant needs no lease until it has a view.
+        if subscriber.granted_seq.is_none() && processed.is_some() {
             self.arrived.notify_one();
         }
-        follower.heard = Instant::now();
-        follower.moment = moment;
-        // Nor does it have the one that it had.
-        follower.leased = follower.leased.filter(|_| heeded.is_some());
-        follower.heeded = heeded.unwrap_or(follower.heeded);
-        if follower.told != Some(follower.heeded) {
+        subscriber.last_seen = Instant::now();
+        subscriber.poll_seq = poll_seq;
+        // A replicant that fetches a snapshot has discarded its previous lease.
+        subscriber.granted_seq = subscriber.granted_seq.filter(|_| processed.is_some());
+        subscriber.processed = processed.unwrap_or(subscriber.processed);
+        if subscriber.reported != Some(subscriber.processed) {
             self.progressed.notify_one();
         }
     }
 
-    /// The last question of that node which the leader knows of.
-    pub(crate) fn leased(&self, node: NodeId) -> Option<u64> {
-        self.locked().get(&node).and_then(|it| it.leased)
+    /// The latest poll of `node` for which the leader granted a lease.
+    pub(crate) fn granted_seq(&self, node: NodeId) -> Option<u64> {
+        self.lock()
+            .get(&node)
+            .and_then(|subscriber| subscriber.granted_seq)
     }
 
-    /// Those who have been heard of since the leader was told. Forgets who is silent.
-    pub(crate) fn heard(&self) -> SubscriberReport {
-        let mut all = self.locked();
-        all.retain(|_, follower| follower.heard.elapsed() < SILENT);
-        let heard = all.iter().filter(|(_, it)| it.leased != Some(it.moment));
-        let heard = heard.map(|(node, follower)| {
-            let (node, incarnation) = (*node, follower.incarnation);
-            (Origin { node, incarnation }, follower.moment)
+    /// Returns the subscribers that have polled since their last grant, and removes idle ones.
+    pub(crate) fn pending_renewals(&self) -> SubscriberReport {
+        let mut subscribers = self.lock();
+        subscribers.retain(|_, subscriber| subscriber.last_seen.elapsed() < IDLE_TIMEOUT);
+        let pending = subscribers
+            .iter()
+            .filter(|(_, subscriber)| subscriber.granted_seq != Some(subscriber.poll_seq));
+        let pending = pending.map(|(node, subscriber)| {
+            let (node, incarnation) = (*node, subscriber.incarnation);
+            (Origin { node, incarnation }, subscriber.poll_seq)
         });
-        heard.collect()
+        pending.collect()
     }
 
-    /// The leader has heard of them by those questions, and these lives go on.
-    pub(crate) fn lease(&self, heard: &SubscriberReport, lives: &[Origin]) {
-        let lives: BTreeSet<&Origin> = lives.iter().collect();
-        let mut all = self.locked();
-        for (life, moment) in heard.iter().filter(|(life, _)| lives.contains(life)) {
-            if let Some(follower) = all.get_mut(&life.node)
-                && follower.incarnation == life.incarnation
+    /// Grants leases for the polls in `report` whose incarnations the leader has `renewed`.
+    pub(crate) fn grant_leases(&self, report: &SubscriberReport, renewed: &[Origin]) {
+        let renewed: BTreeSet<&Origin> = renewed.iter().collect();
+        let mut subscribers = self.lock();
+        for (origin, poll_seq) in report.iter().filter(|(origin, _)| renewed.contains(origin)) {
+            if let Some(subscriber) = subscribers.get_mut(&origin.node)
+                && subscriber.incarnation == origin.incarnation
             {
-                follower.leased = Some(*moment);
+                subscriber.granted_seq = Some(*poll_seq);
             }
         }
     }
 
-    /// How far those are who have moved since the last time.
+    /// Returns the progress not yet reported to the leader, and marks it as reported.
     pub(crate) fn take_progress(&self) -> Vec<(NodeId, Revision)> {
-        let mut all = self.locked();
-        let moved = all
+        let mut subscribers = self.lock();
+        let progress = subscribers
             .iter_mut()
-            .filter(|(_, it)| it.told != Some(it.heeded))
-            .map(|(node, follower)| {
-                follower.told = Some(follower.heeded);
-                (*node, follower.heeded)
+            .filter(|(_, subscriber)| subscriber.reported != Some(subscriber.processed))
+            .map(|(node, subscriber)| {
+                subscriber.reported = Some(subscriber.processed);
+                (*node, subscriber.processed)
             });
-        moved.collect()
+        progress.collect()
     }
 
-    /// Another leader knows nothing yet, or the last message was lost.
-    pub(crate) fn tell_all_again(&self) {
-        for follower in self.locked().values_mut() {
-            follower.told = None;
+    /// Marks all progress as unreported, after a leader change or a failed report.
+    pub(crate) fn reset_reported(&self) {
+        for subscriber in self.lock().values_mut() {
+            subscriber.reported = None;
         }
         self.progressed.notify_one();
     }
 
-    fn locked(&self) -> MutexGuard<'_, BTreeMap<NodeId, Follower>> {
-        // Nothing panics while it is held.
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Subscriber>> {
+        // No code panics while holding this lock.
+        self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Follower {
+impl Subscriber {
     fn new(incarnation: Incarnation) -> Self {
         Self {
             incarnation,
-            heard: Instant::now(),
-            moment: 0,
-            leased: None,
-            heeded: Revision::default(),
-            told: None,
+            last_seen: Instant::now(),
+            poll_seq: 0,
+            granted_seq: None,
+            processed: Revision::default(),
+            reported: None,
         }
     }
 }

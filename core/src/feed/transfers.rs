@@ -1,4 +1,5 @@
-//! Snapshots on their way to replicants, a piece at a time.
+//! View snapshots being sent to replicants, one chunk per request and at most one transfer per
+//! replicant.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,104 +10,106 @@ use quorate_model::protocol::feed::{FeedRefusal, FeedResponse};
 use quorate_model::state::StateSnapshot;
 use tokio::time::Instant;
 
-/// A transfer that nobody goes on with is given up: it holds a state of the past.
-pub(super) const ABANDONED: Duration = Duration::from_secs(30);
+/// A transfer that is idle for this long is dropped, because it keeps an old copy of the state in
+/// memory. Feed pins and snapshot redirects expire after the same time.
+pub(super) const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     by_node: Mutex<BTreeMap<NodeId, Transfer>>,
-    turned_away: Mutex<BTreeMap<NodeId, Instant>>,
+    /// When each replicant was last told to get its snapshot from another core.
+    redirected: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 #[derive(Debug)]
 struct Transfer {
-    image: StateSnapshot,
-    /// The piece that comes next.
-    next: u32,
-    /// The one before it, for whom its answer did not reach.
-    last: Option<Piece>,
-    touched: Instant,
+    snapshot: StateSnapshot,
+    next_index: u32,
+    /// The chunk sent last, kept in case the response was lost.
+    last_chunk: Option<Chunk>,
+    last_used: Instant,
 }
 
 #[derive(Debug, Clone)]
-struct Piece {
+struct Chunk {
     bytes: Vec<u8>,
     is_last: bool,
 }
 
 impl Transfers {
-    /// The first piece begins a new transfer, of `image`.
-    pub(crate) fn piece(
+    /// Returns chunk `index` of the snapshot for `node`. Index 0 starts a new transfer.
+    pub(crate) fn chunk(
         &self,
         node: NodeId,
-        piece: u32,
-        image: impl FnOnce() -> StateSnapshot,
+        index: u32,
+        capture_snapshot: impl FnOnce() -> StateSnapshot,
     ) -> FeedResponse {
-        // Taken out meanwhile: others need not wait until the piece is made.
-        let mut transfer = match piece {
-            0 => Transfer::new(image()),
-            _ => match locked(&self.by_node).remove(&node) {
+        // Removed from the map while the chunk is encoded, so that other transfers are not blocked.
+        let mut transfer = match index {
+            0 => Transfer::new(capture_snapshot()),
+            _ => match lock(&self.by_node).remove(&node) {
                 Some(transfer) => transfer,
-                None => return FeedResponse::Refused(FeedRefusal::NoSuchPiece { piece }),
+                None => return FeedResponse::Refused(FeedRefusal::NoSuchChunk { chunk: index }),
             },
         };
-        let answer = match transfer.piece(piece) {
-            Some(Piece { bytes, is_last }) => FeedResponse::Piece { bytes, is_last },
-            None => FeedResponse::Refused(FeedRefusal::NoSuchPiece { piece }),
+        let response = match transfer.chunk(index) {
+            Some(Chunk { bytes, is_last }) => FeedResponse::SnapshotChunk { bytes, is_last },
+            None => FeedResponse::Refused(FeedRefusal::NoSuchChunk { chunk: index }),
         };
-        self.forget_abandoned();
-        locked(&self.by_node).insert(node, transfer);
-        answer
+        self.remove_abandoned();
+        lock(&self.by_node).insert(node, transfer);
+        response
     }
 
-    /// Says no when the replicant has been turned away a short time ago.
-    pub(crate) fn turn_away(&self, node: NodeId) -> bool {
-        let mut turned_away = locked(&self.turned_away);
-        turned_away.retain(|_, at| at.elapsed() < ABANDONED);
-        turned_away.insert(node, Instant::now()).is_none()
+    /// Records that `node` is being sent to another core. Returns `false` if that already happened
+    /// recently.
+    pub(crate) fn try_redirect(&self, node: NodeId) -> bool {
+        let mut redirected = lock(&self.redirected);
+        redirected.retain(|_, redirected_at| redirected_at.elapsed() < ABANDON_TIMEOUT);
+        redirected.insert(node, Instant::now()).is_none()
     }
 
-    /// The replicant follows: it has all of it.
-    pub(crate) fn end(&self, node: NodeId) {
-        locked(&self.by_node).remove(&node);
-        self.forget_abandoned();
+    /// Drops the transfer of a replicant that has started polling, and so has the whole snapshot.
+    pub(crate) fn finish(&self, node: NodeId) {
+        lock(&self.by_node).remove(&node);
+        self.remove_abandoned();
     }
 
-    /// Whenever anybody asks: those who have died do not, and others may need no snapshot.
-    fn forget_abandoned(&self) {
-        let mut by_node = locked(&self.by_node);
-        by_node.retain(|_, transfer| transfer.touched.elapsed() < ABANDONED);
+    /// Also runs on every poll, because a further snapshot request may never come.
+    fn remove_abandoned(&self) {
+        let mut by_node = lock(&self.by_node);
+        by_node.retain(|_, transfer| transfer.last_used.elapsed() < ABANDON_TIMEOUT);
     }
 }
 
-/// Nothing panics while one of these is held.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// Ignores poisoning: no code panics while holding these locks.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Transfer {
-    fn new(image: StateSnapshot) -> Self {
+    fn new(snapshot: StateSnapshot) -> Self {
         Self {
-            image,
-            next: 0,
-            last: None,
-            touched: Instant::now(),
+            snapshot,
+            next_index: 0,
+            last_chunk: None,
+            last_used: Instant::now(),
         }
     }
 
-    fn piece(&mut self, piece: u32) -> Option<Piece> {
-        self.touched = Instant::now();
-        if piece + 1 == self.next {
-            return self.last.clone();
+    fn chunk(&mut self, index: u32) -> Option<Chunk> {
+        self.last_used = Instant::now();
+        if index + 1 == self.next_index {
+            return self.last_chunk.clone();
         }
-        if piece != self.next {
+        if index != self.next_index {
             return None;
         }
-        let bytes = self.image.next_chunk()?;
-        let is_last = self.image.is_over();
-        self.next += 1;
-        self.last = Some(Piece { bytes, is_last });
-        self.last.clone()
+        let bytes = self.snapshot.next_chunk()?;
+        let is_last = self.snapshot.is_finished();
+        self.next_index += 1;
+        self.last_chunk = Some(Chunk { bytes, is_last });
+        self.last_chunk.clone()
     }
 }
 
@@ -119,54 +122,54 @@ mod tests {
     const NODE: NodeId = NodeId::new(1);
 
     #[test]
-    fn a_piece_comes_again_for_whom_it_did_not_reach() {
+    fn last_chunk_can_be_requested_again() {
         let transfers = Transfers::default();
         let state = ClusterState::new(1);
-        let piece = |piece| transfers.piece(NODE, piece, || state.view_image());
-        let refused = |piece| FeedResponse::Refused(FeedRefusal::NoSuchPiece { piece });
-        assert_eq!(piece(1), refused(1));
+        let chunk = |chunk| transfers.chunk(NODE, chunk, || state.view_snapshot());
+        let refused = |index| FeedResponse::Refused(FeedRefusal::NoSuchChunk { chunk: index });
+        assert_eq!(chunk(1), refused(1));
         let mut restoring = RestoringView::default();
-        let mut number = 0;
+        let mut index = 0;
         loop {
-            let first = piece(number);
-            assert_eq!(piece(number), first);
-            assert_eq!(piece(number + 2), refused(number + 2));
-            let FeedResponse::Piece { bytes, is_last } = first else {
+            let first = chunk(index);
+            assert_eq!(chunk(index), first);
+            assert_eq!(chunk(index + 2), refused(index + 2));
+            let FeedResponse::SnapshotChunk { bytes, is_last } = first else {
                 panic!("{first:?}");
             };
-            restoring.take(&bytes).unwrap();
-            number += 1;
+            restoring.push(&bytes).unwrap();
+            index += 1;
             if is_last {
                 break;
             }
         }
-        assert_eq!(piece(number), refused(number));
+        assert_eq!(chunk(index), refused(index));
         assert_eq!(restoring.finish(1).unwrap().digest, state.view().digest());
-        transfers.end(NODE);
-        assert_eq!(piece(number), refused(number));
+        transfers.finish(NODE);
+        assert_eq!(chunk(index), refused(index));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_is_kept_for_who_has_died() {
+    async fn abandoned_transfers_are_removed() {
         let transfers = Transfers::default();
         let state = ClusterState::new(1);
-        let begin = |node| transfers.piece(NodeId::new(node), 0, || state.view_image());
-        let kept = || locked(&transfers.by_node).len();
-        begin(1);
-        tokio::time::advance(ABANDONED).await;
-        // Another one begins, and one that has begun before follows.
-        begin(2);
-        assert_eq!(kept(), 1);
-        tokio::time::advance(ABANDONED).await;
-        transfers.end(NodeId::new(3));
-        assert_eq!(kept(), 0);
+        let start = |node| transfers.chunk(NodeId::new(node), 0, || state.view_snapshot());
+        let transfer_count = || lock(&transfers.by_node).len();
+        start(1);
+        tokio::time::advance(ABANDON_TIMEOUT).await;
+        // Both another node's snapshot request and another node's poll trigger the clean-up.
+        start(2);
+        assert_eq!(transfer_count(), 1);
+        tokio::time::advance(ABANDON_TIMEOUT).await;
+        transfers.finish(NodeId::new(3));
+        assert_eq!(transfer_count(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_turned_away_twice_in_a_row() {
+    async fn replicant_is_not_redirected_twice_in_a_row() {
         let transfers = Transfers::default();
-        assert!(transfers.turn_away(NODE) && !transfers.turn_away(NODE));
-        tokio::time::advance(ABANDONED).await;
-        assert!(transfers.turn_away(NODE));
+        assert!(transfers.try_redirect(NODE) && !transfers.try_redirect(NODE));
+        tokio::time::advance(ABANDON_TIMEOUT).await;
+        assert!(transfers.try_redirect(NODE));
     }
 }

@@ -1,4 +1,6 @@
-//! What every core tells the leader of the nodes that follow it, and learns from it.
+//! The lease agent: background tasks with which a core renews leases and reports progress to the
+//! leader, for itself and for the replicants that poll it. On the leader, it also marks nodes down
+//! whose leases have expired.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,175 +17,204 @@ use crate::feed::{FeedSubscribers, SubscriberReport};
 use crate::metrics::Role;
 use crate::state::observer::ApplyObserver;
 
-/// However many nodes arrive, the leader is not told of them more often.
-const APART: Duration = Duration::from_millis(20);
-const TIMEOUT: Duration = Duration::from_millis(1_500);
-const LOOK: Duration = Duration::from_millis(500);
+/// Limits the rate of renewal requests when many replicants arrive at once.
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The parts of a core that speak with the leader about replicants.
+/// State shared by the lease tasks of one core.
 pub(crate) struct LeaseAgent {
     pub(crate) control: Arc<ControlService>,
-    pub(crate) followers: Arc<FeedSubscribers>,
-    /// This node, if it serves clients itself.
-    pub(crate) own: Option<Origin>,
+    pub(crate) subscribers: Arc<FeedSubscribers>,
+    /// This node's ID and incarnation, if it serves MQTT clients itself.
+    pub(crate) local_origin: Option<Origin>,
     pub(crate) observer: Arc<dyn ApplyObserver>,
+    /// The visibility watermark: the highest revision that every node with a lease has processed.
     pub(crate) watermark: watch::Sender<Revision>,
-    /// What the leader has granted last.
-    pub(crate) granted: watch::Sender<Option<Arc<LeaseGrant>>>,
-    /// How many entries this node has heeded, if it serves clients.
-    pub(crate) heeded: watch::Sender<u64>,
-    /// Until when this node may serve clients.
-    pub(crate) serves_until: watch::Sender<Option<Instant>>,
+    pub(crate) latest_grant: watch::Sender<Option<Arc<LeaseGrant>>>,
+    /// The number of entries that this node has applied and acted on, if it serves clients.
+    pub(crate) processed_entries: watch::Sender<u64>,
+    /// When this node's own lease expires.
+    pub(crate) lease_deadline: watch::Sender<Option<Instant>>,
 }
 
-/// Leases of this node and of those who follow it. They count once all is known here that was
-/// decided before: others may have got their clients meanwhile.
+/// Leases granted by the leader to this node and its replicants. A grant takes effect only once
+/// this core has caught up to `required_revision`, because earlier entries may have moved clients
+/// to other nodes.
 #[derive(Debug)]
 pub(crate) struct LeaseGrant {
-    asked: Instant,
-    heard: SubscriberReport,
-    lives: Vec<Origin>,
-    decided: Revision,
+    /// When the renewal was sent. This node's lease is counted from here.
+    requested_at: Instant,
+    /// The replicant polls that the renewal was requested for.
+    polls: SubscriberReport,
+    renewed: Vec<Origin>,
+    required_revision: Revision,
 }
 
 impl LeaseGrant {
-    /// The next one that counts, by the number of entries that are known; none at the end. It
-    /// may be one of many, if they come faster than it is known what they need.
-    async fn next(
-        granted: &mut watch::Receiver<Option<Arc<Self>>>,
-        known: &mut watch::Receiver<u64>,
+    /// Waits for a new grant, then until `entry_count` covers its required revision. Grants that
+    /// arrive during the wait do not extend it. Returns `None` on shutdown.
+    async fn next_effective(
+        grants: &mut watch::Receiver<Option<Arc<Self>>>,
+        entry_count: &mut watch::Receiver<u64>,
     ) -> Option<Arc<Self>> {
-        granted.changed().await.ok()?;
-        let grant = granted.borrow_and_update().clone()?;
-        let is_enough = |entries: &u64| *entries > grant.decided.get();
-        known.wait_for(is_enough).await.ok()?;
+        grants.changed().await.ok()?;
+        let grant = grants.borrow_and_update().clone()?;
+        let is_caught_up = |entries: &u64| *entries > grant.required_revision.get();
+        entry_count.wait_for(is_caught_up).await.ok()?;
         Some(grant)
     }
 }
 
 impl LeaseAgent {
-    /// Has the leader know once a second who lives.
-    pub(crate) async fn renew(self: Arc<Self>) {
+    /// Asks the leader to renew leases, at the renewal interval and whenever a new replicant
+    /// arrives.
+    pub(crate) async fn renew_leases(self: Arc<Self>) {
         let interval = self.control.core.config().timing.lease_renewal;
         let mut backoff = Backoff::default();
         loop {
-            let heard = self.followers.heard();
-            let followers = heard.iter().map(|(life, _)| *life);
-            let lives: Vec<Origin> = followers.chain(self.own).collect();
-            if !lives.is_empty() {
-                let asked = Instant::now();
-                let answer = self.ask(ControlRequest::Renew { lives }).await;
-                let Some(ControlResponse::Renewed { lives, decided }) = answer else {
+            let polls = self.subscribers.pending_renewals();
+            let replicants = polls.iter().map(|(origin, _)| *origin);
+            let origins: Vec<Origin> = replicants.chain(self.local_origin).collect();
+            if !origins.is_empty() {
+                let requested_at = Instant::now();
+                let response = self
+                    .call_leader(ControlRequest::RenewLeases {
+                        incarnations: origins,
+                    })
+                    .await;
+                let Some(ControlResponse::LeasesRenewed {
+                    incarnations: renewed,
+                    committed: required_revision,
+                }) = response
+                else {
                     backoff.wait().await;
                     continue;
                 };
                 backoff.reset();
-                self.granted.send_replace(Some(Arc::new(LeaseGrant {
-                    asked,
-                    heard,
-                    lives,
-                    decided,
+                self.latest_grant.send_replace(Some(Arc::new(LeaseGrant {
+                    requested_at,
+                    polls,
+                    renewed,
+                    required_revision,
                 })));
-                tokio::time::sleep(APART).await;
+                tokio::time::sleep(MIN_RENEWAL_INTERVAL).await;
             }
             tokio::select! {
-                () = self.followers.arrived.notified() => {}
+                () = self.subscribers.arrived.notified() => {}
                 () = tokio::time::sleep(interval) => {}
             }
         }
     }
 
-    /// Has those who follow this core know of their leases.
-    pub(crate) async fn lease_followers(self: Arc<Self>) {
-        let mut granted = self.granted.subscribe();
+    /// Makes each effective grant available to the replicants' next poll responses.
+    pub(crate) async fn grant_replicant_leases(self: Arc<Self>) {
+        let mut grants = self.latest_grant.subscribe();
         let mut applied = self.control.core.watch_applied();
-        while let Some(grant) = LeaseGrant::next(&mut granted, &mut applied).await {
-            self.followers.lease(&grant.heard, &grant.lives);
+        while let Some(grant) = LeaseGrant::next_effective(&mut grants, &mut applied).await {
+            self.subscribers.grant_leases(&grant.polls, &grant.renewed);
         }
     }
 
-    /// Has this node serve as long as it may.
-    pub(crate) async fn lease_own(self: Arc<Self>) {
-        let lease = self.control.core.config().timing.lease;
-        let mut granted = self.granted.subscribe();
-        let mut heeded = self.heeded.subscribe();
-        while let Some(grant) = LeaseGrant::next(&mut granted, &mut heeded).await {
-            if self.own.is_some_and(|own| grant.lives.contains(&own)) {
-                self.serves_until.send_replace(Some(grant.asked + lease));
+    /// Extends this node's own lease with each effective grant.
+    pub(crate) async fn extend_local_lease(self: Arc<Self>) {
+        let lease_duration = self.control.core.config().timing.lease;
+        let mut grants = self.latest_grant.subscribe();
+        let mut processed_entries = self.processed_entries.subscribe();
+        while let Some(grant) =
+            LeaseGrant::next_effective(&mut grants, &mut processed_entries).await
+        {
+            if self
+                .local_origin
+                .is_some_and(|local_origin| grant.renewed.contains(&local_origin))
+            {
+                self.lease_deadline
+                    .send_replace(Some(grant.requested_at + lease_duration));
             }
         }
     }
 
-    /// Has it know how far they are, whenever that changes.
-    pub(crate) async fn report(self: Arc<Self>) {
+    /// Reports the processed revisions of this node and its replicants to the leader whenever they
+    /// change.
+    pub(crate) async fn report_progress(self: Arc<Self>) {
         let mut applied = self.control.core.watch_applied();
         let mut backoff = Backoff::default();
         loop {
-            let mut heeded = self.followers.take_progress();
-            if let Some(own) = self.own {
+            let mut progress = self.subscribers.take_progress();
+            if let Some(local_origin) = self.local_origin {
                 let entries = *applied.borrow_and_update();
-                self.observer.heeded().await;
-                self.heeded.send_replace(entries);
-                // Entries are counted from 0, as revisions are.
-                heeded.push((own.node, Revision::new(entries.saturating_sub(1))));
+                self.observer.wait_until_processed().await;
+                self.processed_entries.send_replace(entries);
+                // Revisions start at 0, so the last one is the entry count minus one.
+                progress.push((local_origin.node, Revision::new(entries.saturating_sub(1))));
             }
-            if !heeded.is_empty() {
-                let answer = self.ask(ControlRequest::Progress { heeded }).await;
-                let Some(ControlResponse::Watermark(revision)) = answer else {
+            if !progress.is_empty() {
+                let response = self
+                    .call_leader(ControlRequest::Progress { applied: progress })
+                    .await;
+                let Some(ControlResponse::Watermark(revision)) = response else {
                     backoff.wait().await;
-                    self.followers.tell_all_again();
+                    self.subscribers.reset_reported();
                     continue;
                 };
                 backoff.reset();
-                self.raise(revision);
+                self.raise_watermark(revision);
             }
             tokio::select! {
-                () = self.followers.progressed.notified() => {}
-                it = applied.changed(), if self.own.is_some() => if it.is_err() { return },
+                () = self.subscribers.progressed.notified() => {}
+                changed = applied.changed(), if self.local_origin.is_some() => if changed.is_err() { return },
             }
         }
     }
 
-    /// Learns from it how far all nodes are.
-    pub(crate) async fn learn(self: Arc<Self>) {
+    /// Long-polls the leader for the visibility watermark.
+    pub(crate) async fn poll_watermark(self: Arc<Self>) {
         let mut backoff = Backoff::default();
         loop {
-            let known = *self.watermark.borrow();
-            match self.ask(ControlRequest::Watermark { known }).await {
+            let current = *self.watermark.borrow();
+            match self
+                .call_leader(ControlRequest::Watermark { known: current })
+                .await
+            {
                 Some(ControlResponse::Watermark(revision)) => {
                     backoff.reset();
-                    self.raise(revision);
+                    self.raise_watermark(revision);
                 }
                 _ => {
                     backoff.wait().await;
-                    // Another leader has to be told all of it.
-                    self.followers.tell_all_again();
+                    // The leader may have changed, and a new one knows nothing of the replicants'
+                    // progress.
+                    self.subscribers.reset_reported();
                 }
             }
         }
     }
 
-    /// The leader's part: declares those down whose leases are over.
-    pub(crate) async fn bury(self: Arc<Self>) {
+    /// While this core is the leader, marks nodes down whose leases have expired.
+    pub(crate) async fn expire_leases(self: Arc<Self>) {
         let core = &self.control.core;
         loop {
-            let looked = Instant::now();
-            tokio::time::sleep(LOOK).await;
+            let last_check = Instant::now();
+            tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
             let metrics = core.metrics();
             if metrics.role != Role::Leader {
                 continue;
             }
             let leases = &self.control.leases;
-            let leads = self.control.leads_in(metrics.term).await;
-            if !leads || metrics.has_lost_majority() || looked.elapsed() > 4 * LOOK {
-                // Nobody could be heard: that is not their silence.
-                leases.forget(metrics.term);
+            let is_leader = self.control.confirm_leadership(metrics.term).await;
+            if !is_leader
+                || metrics.has_lost_quorum()
+                || last_check.elapsed() > 4 * EXPIRY_CHECK_INTERVAL
+            {
+                // This leader was cut off or stalled and may have missed renewals, so restart all
+                // lease timers.
+                leases.reset_deadlines(metrics.term);
                 continue;
             }
-            let at = core.entry_time();
+            let decided_at = core.entry_time();
             let expired = core.read_stale(|state| leases.expired(metrics.term, state));
-            if expired.value.is_empty() || !self.control.leads_in(metrics.term).await {
+            if expired.value.is_empty() || !self.control.confirm_leadership(metrics.term).await {
                 continue;
             }
             for Origin { node, incarnation } in expired.value {
@@ -192,40 +223,39 @@ impl LeaseAgent {
                     member.map(|member| member.name.to_string())
                 });
                 let name = name.value.unwrap_or_default();
-                let expiry = core.config().timing.lease_expiry.as_secs_f32();
+                let timeout_s = core.config().timing.lease_expiry.as_secs_f32();
                 tracing::warn!(
-                    name,
-                    "a node is given up: nobody has heard of it for {expiry} s"
+                    name, %incarnation, timeout_s, "lease expired; marking the node down"
                 );
-                let command = Command::GiveUp {
+                let command = Command::ExpireLease {
                     node,
                     incarnation,
-                    at,
+                    decided_at,
                 };
-                if let Err(error) = core.propose_within(command, COMMIT_TIMEOUT).await {
-                    tracing::warn!(name, %error, "it is not declared down yet");
+                if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+                    tracing::warn!(name, %error, "failed to mark the node down; will retry");
                 }
             }
         }
     }
 
-    fn raise(&self, revision: Revision) {
+    fn raise_watermark(&self, revision: Revision) {
         self.watermark.send_if_modified(|watermark| {
-            let is_more = revision > *watermark;
+            let advanced = revision > *watermark;
             *watermark = revision.max(*watermark);
-            is_more
+            advanced
         });
     }
 
-    /// None if there is no leader, or it does not answer.
-    async fn ask(&self, request: ControlRequest) -> Option<ControlResponse> {
+    /// Returns `None` if there is no leader or the call fails.
+    async fn call_leader(&self, request: ControlRequest) -> Option<ControlResponse> {
         let core = &self.control.core;
         let leader = core.metrics().leader?;
         if leader == core.node() {
             return self.control.serve(leader, request).await.ok();
         }
         let transport = self.control.transport.get()?;
-        control::ask(transport, leader, &request, TIMEOUT)
+        control::call(transport, leader, &request, REQUEST_TIMEOUT)
             .await
             .ok()
     }
@@ -240,27 +270,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grant_counts_once_all_is_known_that_was_decided_before() {
-        let granted = watch::Sender::default();
-        let known = watch::Sender::new(3);
-        let grant = |decided| {
-            granted.send_replace(Some(Arc::new(LeaseGrant {
-                asked: Instant::now(),
-                heard: Vec::new(),
-                lives: Vec::new(),
-                decided: Revision::new(decided),
+    fn grant_takes_effect_once_earlier_entries_are_applied() {
+        let grant_tx = watch::Sender::default();
+        let entry_count = watch::Sender::new(3);
+        let grant = |required_revision| {
+            grant_tx.send_replace(Some(Arc::new(LeaseGrant {
+                requested_at: Instant::now(),
+                polls: Vec::new(),
+                renewed: Vec::new(),
+                required_revision: Revision::new(required_revision),
             })));
         };
-        let (mut grants, mut entries) = (granted.subscribe(), known.subscribe());
-        let mut next = pin!(LeaseGrant::next(&mut grants, &mut entries));
+        let (mut grants, mut entries) = (grant_tx.subscribe(), entry_count.subscribe());
+        let mut next = pin!(LeaseGrant::next_effective(&mut grants, &mut entries));
         assert!(next.as_mut().now_or_never().is_none());
-        // The entries 0 to 2 are known.
+        // Only entries 0 to 2 have been applied.
         grant(3);
         assert!(next.as_mut().now_or_never().is_none());
-        // Another one does not make it wait for more.
+        // A later grant does not raise the revision being waited for.
         grant(9);
-        known.send_replace(4);
-        let counts = next.now_or_never().flatten().unwrap();
-        assert_eq!(counts.decided, Revision::new(3));
+        entry_count.send_replace(4);
+        let effective = next.now_or_never().flatten().unwrap();
+        assert_eq!(effective.required_revision, Revision::new(3));
     }
 }

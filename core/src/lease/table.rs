@@ -1,14 +1,14 @@
-//! The leader's watch over the nodes that serve clients: whether they live, and how much of
-//! what was decided all of them have heeded.
+//! The leader's lease table: tracks which client-serving nodes are alive and which revision each
+//! has processed (applied and acted on). The lowest of those revisions is the visibility watermark.
 //!
 //! ```text
-//! replicant ── question ── its core ── Renew, Progress ──> leader
-//!     ^                       ^                              |  silent for a lease
-//!     `── leased, watermark ──┴──────────────────────────────┴────> MemberDown
+//! replicant ── poll ──> its core ── Renew, Progress ──> leader ── no renewal ──> ExpireLease
+//!     ^                    ^                              |
+//!     `────────────────────┴────── lease, watermark ──────'
 //! ```
 //!
-//! No clock is compared with another one. A node counts its lease from the moment at which
-//! it asked, and the leader from when it heard of that, which is later.
+//! Clocks are never compared across nodes. A node counts its lease from when it sent the request
+//! and the leader from when it received it, so the node's lease always ends first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -24,87 +24,97 @@ use tokio::time::Instant;
 
 #[derive(Debug)]
 pub(crate) struct LeaseTable {
+    /// How long a lease lasts after its last renewal.
     expiry: Duration,
-    ledger: Mutex<Ledger>,
+    term_state: Mutex<TermState>,
     watermark: watch::Sender<Revision>,
 }
 
-/// What a leader has learnt in its term.
+/// What the leader has learnt during one Raft term.
 #[derive(Debug, Default)]
-struct Ledger {
+struct TermState {
     term: u64,
-    /// By which it is known that others serve than before.
-    member_changes: Option<u64>,
-    lives: BTreeMap<NodeId, (Incarnation, Instant)>,
-    heeded: BTreeMap<NodeId, (Incarnation, Revision)>,
-    /// The same by revision, of those that serve.
-    order: BTreeSet<(Revision, NodeId)>,
+    /// The version of the member table that `by_revision` was built from.
+    members_version: Option<u64>,
+    deadlines: BTreeMap<NodeId, (Incarnation, Instant)>,
+    processed: BTreeMap<NodeId, (Incarnation, Revision)>,
+    /// The processed revisions of the nodes that serve clients, lowest first.
+    by_revision: BTreeSet<(Revision, NodeId)>,
 }
 
 impl LeaseTable {
     pub(crate) fn new(expiry: Duration) -> Self {
         Self {
             expiry,
-            ledger: Mutex::default(),
+            term_state: Mutex::default(),
             watermark: watch::Sender::new(Revision::default()),
         }
     }
 
-    /// Says which of them go on: whose lease has been found over is about to be declared
-    /// down.
-    pub(crate) fn renew(&self, term: u64, mut lives: Vec<Origin>, now: Instant) -> Vec<Origin> {
-        let mut ledger = self.ledger(term);
-        lives.retain(|life| {
-            let known = ledger.lives.get(&life.node);
-            let is_over = known.is_some_and(|(it, until)| *it == life.incarnation && *until <= now);
-            if !is_over {
-                let lease = (life.incarnation, now + self.expiry);
-                ledger.lives.insert(life.node, lease);
+    /// Renews leases and returns the renewed incarnations. An expired lease is not renewed, because
+    /// its node may be about to be marked down.
+    pub(crate) fn renew(&self, term: u64, mut origins: Vec<Origin>, now: Instant) -> Vec<Origin> {
+        let mut term_state = self.lock_term(term);
+        origins.retain(|origin| {
+            let existing = term_state.deadlines.get(&origin.node);
+            let is_expired = existing.is_some_and(|(incarnation, deadline)| {
+                *incarnation == origin.incarnation && *deadline <= now
+            });
+            if !is_expired {
+                let lease = (origin.incarnation, now + self.expiry);
+                term_state.deadlines.insert(origin.node, lease);
             }
-            !is_over
+            !is_expired
         });
-        lives
+        origins
     }
 
-    /// Everybody gets a whole lease again.
-    pub(crate) fn forget(&self, term: u64) {
-        self.ledger(term).lives.clear();
+    /// Discards all deadlines, so that every node starts a full lease.
+    pub(crate) fn reset_deadlines(&self, term: u64) {
+        self.lock_term(term).deadlines.clear();
     }
 
-    pub(crate) fn progress(&self, term: u64, heeded: &[(NodeId, Revision)], state: &ClusterState) {
-        let mut ledger = self.ledger(term);
-        ledger.follow(state.view());
-        for (node, revision) in heeded {
+    pub(crate) fn record_progress(
+        &self,
+        term: u64,
+        reports: &[(NodeId, Revision)],
+        state: &ClusterState,
+    ) {
+        let mut term_state = self.lock_term(term);
+        term_state.sync_members(state.view());
+        for (node, revision) in reports {
             if let Some(member) = state.view().member(*node) {
-                ledger.heed(member, *revision);
+                term_state.record_processed(member, *revision);
             }
         }
-        self.publish(&ledger, state);
+        self.publish_watermark(&term_state, state);
     }
 
-    /// Those of the members that serve whose leases are over. A new leader gives everybody
-    /// a whole lease, as it does to who has just come.
+    /// Returns the serving nodes whose leases have expired. A node without a deadline, because it
+    /// or the leader is new, starts a full lease.
     pub(crate) fn expired(&self, term: u64, state: &ClusterState) -> Vec<Origin> {
         let now = Instant::now();
-        let mut ledger = self.ledger(term);
+        let mut term_state = self.lock_term(term);
         let serving: BTreeMap<NodeId, Incarnation> = state
             .view()
             .members()
-            .filter(|member| serves(member))
+            .filter(|member| serves_clients(member))
             .map(|member| (member.id, member.incarnation))
             .collect();
-        ledger.lives.retain(|node, _| serving.contains_key(node));
-        ledger.follow(state.view());
-        self.publish(&ledger, state);
+        term_state
+            .deadlines
+            .retain(|node, _| serving.contains_key(node));
+        term_state.sync_members(state.view());
+        self.publish_watermark(&term_state, state);
         let mut expired = Vec::new();
         for (node, incarnation) in serving {
-            let lease = ledger.lives.entry(node);
-            let (known, until) = lease.or_insert((incarnation, now + self.expiry));
-            if *known < incarnation {
-                (*known, *until) = (incarnation, now + self.expiry);
+            let lease = term_state.deadlines.entry(node);
+            let (leased_incarnation, deadline) = lease.or_insert((incarnation, now + self.expiry));
+            if *leased_incarnation < incarnation {
+                (*leased_incarnation, *deadline) = (incarnation, now + self.expiry);
             }
-            let is_over = *until <= now && !state.planted().is(Mutant::NobodyGivenUp);
-            if is_over {
+            let is_expired = *deadline <= now && !state.mutant().is(Mutant::NoLeaseExpiry);
+            if is_expired {
                 expired.push(Origin { node, incarnation });
             }
         }
@@ -115,73 +125,81 @@ impl LeaseTable {
         self.watermark.subscribe()
     }
 
-    /// Who has just come may not be known here yet: beyond what this node has applied, it
-    /// cannot speak for all.
-    fn publish(&self, ledger: &Ledger, state: &ClusterState) {
-        if let Some(lowest) = ledger.lowest().map(|lowest| lowest.min(state.revision())) {
+    /// Raises the watermark, but not beyond this core's applied revision: later entries may add
+    /// serving nodes that it does not know of yet.
+    fn publish_watermark(&self, term_state: &TermState, state: &ClusterState) {
+        if let Some(lowest) = term_state
+            .lowest()
+            .map(|lowest| lowest.min(state.revision()))
+        {
             self.watermark.send_if_modified(|watermark| {
-                let is_more = lowest > *watermark;
+                let advanced = lowest > *watermark;
                 *watermark = lowest.max(*watermark);
-                is_more
+                advanced
             });
         }
     }
 
-    /// What another term has learnt is old.
-    fn ledger(&self, term: u64) -> MutexGuard<'_, Ledger> {
-        // Nothing panics while it is held.
-        let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
-        if ledger.term != term {
-            *ledger = Ledger {
+    /// Locks the state for `term`, discarding that of any other term.
+    fn lock_term(&self, term: u64) -> MutexGuard<'_, TermState> {
+        // No code panics while holding this lock.
+        let mut term_state = self
+            .term_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if term_state.term != term {
+            *term_state = TermState {
                 term,
-                ..Ledger::default()
+                ..TermState::default()
             };
         }
-        ledger
+        term_state
     }
 }
 
-fn serves(member: &Member) -> bool {
+fn serves_clients(member: &Member) -> bool {
     member.is_up() && member.roles.is_replicant()
 }
 
-impl Ledger {
-    /// A core that has lost the node to another one may tell of it late.
-    fn heed(&mut self, member: &Member, revision: Revision) {
-        let (node, life) = (member.id, member.incarnation);
-        let before = self.heeded_by(node);
-        let is_same_life = self
-            .heeded
+impl TermState {
+    /// Ignores a lower revision for the same incarnation: the node's previous core may report late.
+    fn record_processed(&mut self, member: &Member, revision: Revision) {
+        let (node, incarnation) = (member.id, member.incarnation);
+        let previous = self.processed_by(node);
+        let is_same_incarnation = self
+            .processed
             .get(&node)
-            .is_some_and(|(known, _)| *known == life);
-        if is_same_life && revision < before {
+            .is_some_and(|(recorded, _)| *recorded == incarnation);
+        if is_same_incarnation && revision < previous {
             return;
         }
-        self.heeded.insert(node, (life, revision));
-        if self.order.remove(&(before, node)) {
-            self.order.insert((revision, node));
+        self.processed.insert(node, (incarnation, revision));
+        if self.by_revision.remove(&(previous, node)) {
+            self.by_revision.insert((revision, node));
         }
     }
 
-    fn heeded_by(&self, node: NodeId) -> Revision {
-        let heeded = self.heeded.get(&node);
-        heeded.map_or(Revision::default(), |(_, revision)| *revision)
+    fn processed_by(&self, node: NodeId) -> Revision {
+        let processed = self.processed.get(&node);
+        processed.map_or(Revision::default(), |(_, revision)| *revision)
     }
 
-    /// Those that serve now, and no others, hold the watermark up: who has just come has
-    /// heeded nothing before it says so.
-    fn follow(&mut self, view: &ClusterView) {
-        if self.member_changes == Some(view.member_changes()) {
+    /// Rebuilds `by_revision` if the members have changed. Only serving nodes hold back the
+    /// watermark, and one that has not reported yet counts as revision 0.
+    fn sync_members(&mut self, view: &ClusterView) {
+        if self.members_version == Some(view.members_version()) {
             return;
         }
-        self.member_changes = Some(view.member_changes());
-        let serving = view.members().filter(|member| serves(member));
+        self.members_version = Some(view.members_version());
+        let serving = view.members().filter(|member| serves_clients(member));
         let serving = serving.map(|member| member.id);
-        self.order = serving.map(|node| (self.heeded_by(node), node)).collect();
+        self.by_revision = serving
+            .map(|node| (self.processed_by(node), node))
+            .collect();
     }
 
     fn lowest(&self) -> Option<Revision> {
-        self.order.first().map(|(revision, _)| *revision)
+        self.by_revision.first().map(|(revision, _)| *revision)
     }
 }
 
@@ -209,7 +227,7 @@ mod tests {
         }
     }
 
-    fn heeded(nodes: &[(u64, u64)]) -> Vec<(NodeId, Revision)> {
+    fn reports(nodes: &[(u64, u64)]) -> Vec<(NodeId, Revision)> {
         let nodes = nodes.iter();
         nodes
             .map(|(node, revision)| (NodeId::new(*node), Revision::new(*revision)))
@@ -217,63 +235,63 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_is_over_stays_so_unless_nobody_could_be_heard() {
+    fn expired_lease_is_not_renewed_until_reset_or_new_term() {
         let expiry = Duration::from_secs(6);
         let leases = LeaseTable::new(expiry);
-        let life = Origin {
+        let origin = Origin {
             node: NodeId::new(1),
             incarnation: Incarnation::new(3),
         };
         let next = Origin {
-            incarnation: life.incarnation.next(),
-            ..life
+            incarnation: origin.incarnation.next(),
+            ..origin
         };
         let start = Instant::now();
-        assert_eq!(leases.renew(1, vec![life], start), [life]);
+        assert_eq!(leases.renew(1, vec![origin], start), [origin]);
         let late = start + expiry;
-        assert_eq!(leases.renew(1, vec![life], late), []);
-        leases.forget(1);
-        assert_eq!(leases.renew(1, vec![life], late), [life]);
+        assert_eq!(leases.renew(1, vec![origin], late), []);
+        leases.reset_deadlines(1);
+        assert_eq!(leases.renew(1, vec![origin], late), [origin]);
         let later = late + expiry;
-        assert_eq!(leases.renew(1, vec![life, next], later), [next]);
-        // Another leader does not know how long it was silent.
-        assert_eq!(leases.renew(2, vec![life], later), [life]);
+        assert_eq!(leases.renew(1, vec![origin, next], later), [next]);
+        // A new leader does not know when the lease was last renewed.
+        assert_eq!(leases.renew(2, vec![origin], later), [origin]);
     }
 
     #[test]
-    fn the_slowest_that_serves_is_the_watermark() {
+    fn watermark_follows_the_slowest_serving_node() {
         let mut view = ClusterView::new(1);
-        let mut ledger = Ledger::default();
-        let mut lowest = |view: &ClusterView, said: &[(u64, u64)]| {
-            ledger.follow(view);
-            for (node, revision) in heeded(said) {
-                ledger.heed(view.member(node).unwrap(), revision);
+        let mut term_state = TermState::default();
+        let mut lowest = |view: &ClusterView, reported: &[(u64, u64)]| {
+            term_state.sync_members(view);
+            for (node, revision) in reports(reported) {
+                term_state.record_processed(view.member(node).unwrap(), revision);
             }
-            ledger.lowest().map(Revision::get)
+            term_state.lowest().map(Revision::get)
         };
-        view.fold(&Change::MemberSet(member(1, Roles::Core)));
+        view.apply_change(&Change::MemberSet(member(1, Roles::Core)));
         assert_eq!(lowest(&view, &[(1, 50)]), None);
-        view.fold(&Change::MemberSet(member(2, Roles::Replicant)));
-        view.fold(&Change::MemberSet(member(3, Roles::Both)));
+        view.apply_change(&Change::MemberSet(member(2, Roles::Replicant)));
+        view.apply_change(&Change::MemberSet(member(3, Roles::Both)));
         assert_eq!(lowest(&view, &[(2, 10)]), Some(0));
         assert_eq!(lowest(&view, &[(3, 20)]), Some(10));
         assert_eq!(lowest(&view, &[(2, 30)]), Some(20));
-        // Old news of the same life, and then another one.
+        // A lower revision is ignored for the same incarnation, but accepted for a new one.
         assert_eq!(lowest(&view, &[(3, 5)]), Some(20));
         let mut next = member(3, Roles::Both);
         next.incarnation = next.incarnation.next();
-        view.fold(&Change::MemberSet(next));
+        view.apply_change(&Change::MemberSet(next));
         assert_eq!(lowest(&view, &[(3, 18)]), Some(18));
         assert_eq!(lowest(&view, &[(3, 20)]), Some(20));
-        // One more has come, and has said how far it is before it was up.
+        // A new node reports its progress before it is marked up.
         let mut newcomer = member(4, Roles::Replicant);
         let since = Timestamp::new(0);
         newcomer.liveness = Liveness::Down { since };
-        view.fold(&Change::MemberSet(newcomer));
+        view.apply_change(&Change::MemberSet(newcomer));
         assert_eq!(lowest(&view, &[(4, 15)]), Some(20));
-        view.fold(&Change::MemberSet(member(4, Roles::Replicant)));
+        view.apply_change(&Change::MemberSet(member(4, Roles::Replicant)));
         assert_eq!(lowest(&view, &[]), Some(15));
-        view.fold(&Change::MemberRemoved {
+        view.apply_change(&Change::MemberRemoved {
             node: NodeId::new(4),
         });
         assert_eq!(lowest(&view, &[]), Some(20));

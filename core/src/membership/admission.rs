@@ -1,5 +1,8 @@
-//! The door: checks what a candidate brings, has the cluster admit it, and
-//! gives it its certificate.
+//! The admission service: verifies a joining node's token or cookie, adds the node to the cluster
+//! state and issues its certificate.
+//!
+//! Callers are not members yet, so every request must carry a proof bound to its TLS session.
+//! Admission is idempotent: a node that lost the response can repeat its request.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +20,7 @@ use quorate_transport::admission::{
     AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted, JoinApplication, KnownCores,
     PeerHint, ProbeReply, ProbeRequest, Proof,
 };
-use quorate_transport::{NodePublicKey, PeerIdentity, Prover, SessionBinding, is_proof_of};
+use quorate_transport::{NodePublicKey, PeerIdentity, Prover, SessionBinding, verify_token_proof};
 use rustls_pki_types::CertificateDer;
 
 use crate::node::core_node::NodeContext;
@@ -28,7 +31,7 @@ use crate::state::core::Core;
 pub(crate) struct AdmissionService {
     pub(crate) core: Core,
     pub(crate) cluster: ClusterId,
-    pub(crate) world: Arc<NodeContext>,
+    pub(crate) context: Arc<NodeContext>,
 }
 
 impl AdmissionService {
@@ -36,44 +39,48 @@ impl AdmissionService {
         self.core.config().timing.admission_timeout
     }
 
-    pub(crate) async fn answer(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
-        if let Ok(question) = ProbeRequest::decode(request) {
-            return self.meet(session, &question).encode();
+    /// Handles a bootstrap probe or an admission request, and returns the encoded response.
+    pub(crate) async fn handle(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
+        if let Ok(probe) = ProbeRequest::decode(request) {
+            return self.handle_probe(session, &probe).encode();
         }
         let request = match AdmissionRequest::decode(request) {
             Ok(request) => request,
-            Err(error) => return self.refuse("a stranger", malformed(error)),
+            Err(error) => return self.refuse("an unauthenticated peer", malformed(error)),
         };
         let name = request.application().candidate.name.clone();
         match self.serve(session, request).await {
-            Ok(answer) => answer.encode(),
+            Ok(response) => response.encode(),
             Err(refusal) => self.refuse(name.as_str(), refusal),
         }
     }
 
+    /// Encodes a refusal, and logs it unless it is transient.
     fn refuse(&self, name: &str, refusal: AdmissionRefusal) -> Bytes {
-        if !refusal.is_passing() {
-            self.world.refusals.request(name, &refusal.to_string());
+        if !refusal.is_transient() {
+            self.context
+                .refusals
+                .record_request(name, &refusal.to_string());
         }
         AdmissionResponse::Refused(refusal).encode()
     }
 
-    /// For one that looks for a cluster.
-    fn meet(&self, session: &SessionBinding, question: &ProbeRequest) -> ProbeReply {
-        let settings = &self.world.settings;
-        let is_joining = self.world.is_joining.load(Relaxed);
-        match self.world.check_question(question, session) {
-            Ok(tag) => ProbeReply::Met {
-                sighting: ProbeResponse {
+    /// Responds to a bootstrapping core that is looking for a cluster.
+    fn handle_probe(&self, session: &SessionBinding, probe: &ProbeRequest) -> ProbeReply {
+        let settings = &self.context.settings;
+        let is_joining = self.context.is_joining.load(Relaxed);
+        match self.context.authenticate_probe(probe, session) {
+            Ok(cookie_proof) => ProbeReply::Accepted {
+                response: ProbeResponse {
                     node: self.core.node(),
                     name: settings.name.clone(),
                     roles: settings.roles,
                     cluster: (!is_joining).then_some(self.cluster),
                     is_joining,
-                    expects: None,
+                    expected_cores: None,
                     promise: None,
                 },
-                tag,
+                cookie_proof,
             },
             Err(refusal) => ProbeReply::Refused(refusal),
         }
@@ -84,46 +91,47 @@ impl AdmissionService {
         session: &SessionBinding,
         request: AdmissionRequest,
     ) -> Result<AdmissionResponse, AdmissionRefusal> {
-        if self.world.is_joining.load(Relaxed) {
-            return Err(undecided(
-                "the node that was asked is about to join another cluster",
+        if self.context.is_joining.load(Relaxed) {
+            return Err(unavailable(
+                "the contacted core is about to join another cluster",
             ));
         }
-        let spoken = self.world.settings.transport.protocols;
-        spoken.check(request.application().protocols)?;
-        let admission = self.check(session, request.application()).await?;
+        let supported_protocols = self.context.settings.transport.protocols;
+        supported_protocols.check(request.application().protocols)?;
+        let credential = self.authenticate(session, request.application()).await?;
         match request {
-            AdmissionRequest::Cores(application) => {
-                Ok(AdmissionResponse::Cores(self.cores(session, &application)?))
-            }
+            AdmissionRequest::ListCores(application) => Ok(AdmissionResponse::Cores(
+                self.known_cores(session, &application)?,
+            )),
             AdmissionRequest::Admit(application) => {
-                let admitted = self.admit(application.candidate, admission).await?;
+                let admitted = self.admit(application.candidate, credential).await?;
                 Ok(AdmissionResponse::Admitted(Box::new(admitted)))
             }
         }
     }
 
-    /// Checks the proofs. A stranger learns whether its token is good for anything
-    /// only with the token in hand.
-    async fn check(
+    /// Verifies that the candidate holds its private key and a token or the cookie. A caller must
+    /// prove that it holds a token before it learns whether that token is expired or used.
+    async fn authenticate(
         &self,
         session: &SessionBinding,
         application: &JoinApplication,
     ) -> Result<JoinCredential, AdmissionRefusal> {
         let candidate = &application.candidate;
         let key = NodePublicKey::new(candidate.key);
-        if !key.is_proof(session, &application.possession) {
-            return Err(AdmissionRefusal::WrongProof);
+        if !key.verify(session, &application.key_proof) {
+            return Err(AdmissionRefusal::InvalidProof);
         }
-        // Before the cluster is asked: without a quorum the node would be told to wait.
+        // Check this before reading the cluster state: without a quorum, the node would be told to
+        // retry instead of being refused.
         self.check_certificates(application)?;
         match &application.proof {
             Proof::Token { id, signature } => {
                 self.check_token(candidate, *id, session, signature).await?;
                 Ok(JoinCredential::Token(*id))
             }
-            Proof::Cookie { tag } => match &self.world.settings.cookie {
-                Some(cookie) if cookie.is_proof(Prover::Joiner, session, tag) => {
+            Proof::Cookie { tag: cookie_proof } => match &self.context.settings.cookie {
+                Some(cookie) if cookie.verify(Prover::Joiner, session, cookie_proof) => {
                     Ok(JoinCredential::Cookie)
                 }
                 _ => Err(AdmissionRefusal::WrongCookie),
@@ -131,21 +139,21 @@ impl AdmissionService {
         }
     }
 
-    /// As a member it could not speak to this core with others.
+    /// With an external CA, rejects certificates that this core would not accept from a member.
     fn check_certificates(&self, application: &JoinApplication) -> Result<(), AdmissionRefusal> {
-        let Some(own) = &self.world.settings.pki else {
+        let Some(external_credentials) = &self.context.settings.pki else {
             return Ok(());
         };
-        let shown = application.certificates.iter();
-        let shown: Vec<_> = shown.map(|it| CertificateDer::from(&it[..])).collect();
-        let checked = own.check(&shown, self.world.clock.now());
-        checked.map_err(|why| AdmissionRefusal::Distrusted {
-            why: why.to_string(),
+        let chain = application.certificates.iter();
+        let chain: Vec<_> = chain.map(|der| CertificateDer::from(&der[..])).collect();
+        let result = external_credentials.verify_chain(&chain, self.context.clock.now());
+        result.map_err(|error| AdmissionRefusal::UntrustedCertificate {
+            reason: error.to_string(),
         })
     }
 
-    /// Whether it has expired or was used is seen when it is used: by the leader's
-    /// clock, so that no two cores tell one candidate different things.
+    /// Verifies the token signature. Expiry and reuse are checked only when the admission is
+    /// applied, against the leader's clock, so that all cores give a candidate the same response.
     async fn check_token(
         &self,
         candidate: &Candidate,
@@ -153,72 +161,83 @@ impl AdmissionService {
         session: &SessionBinding,
         signature: &[u8],
     ) -> Result<(), AdmissionRefusal> {
-        let read = self.core.read_within(self.timeout(), |state| {
+        let read = self.core.read_with_timeout(self.timeout(), |state| {
             let member = state.view().member(candidate.id);
             let is_admitted = member.is_some_and(|member| member.key == candidate.key);
             (state.token(id).map(|token| token.key), is_admitted)
         });
-        let (token, is_admitted) = read.await.map_err(undecided)?.value;
+        let (token_key, is_admitted) = read.await.map_err(unavailable)?.value;
         if is_admitted {
-            // It showed its token before, which may be gone since; now it has shown
-            // the key that it was admitted with.
+            // This is a retry, and the token may have been removed since. The candidate has proved
+            // that it holds the key with which it was admitted, which is enough.
             return Ok(());
         }
-        let token = token.ok_or(AdmissionRefusal::Token(TokenRefusal::Unknown))?;
-        if is_proof_of(&token, session, signature) {
+        let token_key = token_key.ok_or(AdmissionRefusal::Token(TokenRefusal::Unknown))?;
+        if verify_token_proof(&token_key, session, signature) {
             Ok(())
         } else {
-            Err(AdmissionRefusal::WrongProof)
+            Err(AdmissionRefusal::InvalidProof)
         }
     }
 
-    fn cores(
+    /// Lists the cluster's cores, so that the candidate can retry through any of them.
+    fn known_cores(
         &self,
         session: &SessionBinding,
         application: &JoinApplication,
     ) -> Result<KnownCores, AdmissionRefusal> {
         let node = application.candidate.id;
-        let cookie_tag = match (&application.proof, &self.world.settings.cookie) {
+        let cookie_tag = match (&application.proof, &self.context.settings.cookie) {
             (Proof::Cookie { .. }, Some(cookie)) => Some(cookie.prove(Prover::Member, session)),
             _ => None,
         };
-        let known = self.core.read_stale(|state| {
+        let read = self.core.read_stale(|state| {
             let cluster = state.view().cluster();
             let cluster_name = cluster.ok_or_else(not_formed)?.name.clone();
             Ok(KnownCores {
                 cluster: self.cluster,
                 cluster_name,
-                cores: peers(state, node),
-                cookie_tag,
+                cores: core_peers(state, node),
+                cookie_proof: cookie_tag,
             })
         });
-        known.value
+        read.value
     }
 
+    /// Commits the candidate as a member and returns its credentials.
     async fn admit(
         &self,
         candidate: Candidate,
-        admission: JoinCredential,
+        credential: JoinCredential,
     ) -> Result<Admitted, AdmissionRefusal> {
-        self.world.surroundings.reach(FaultPoint::AdmitProposing);
+        self.context
+            .platform
+            .fault_point(FaultPoint::AdmitProposing);
         let command = Command::AddMember {
             candidate: candidate.clone(),
-            admission,
+            credential,
         };
-        let committed = self.core.propose_within(command, self.timeout()).await;
-        let reply = committed.map_err(undecided)?.reply;
-        reply.granted().map_err(|rejection| match rejection {
+        let committed = self
+            .core
+            .propose_with_timeout(command, self.timeout())
+            .await;
+        let reply = committed.map_err(unavailable)?.reply;
+        reply.into_result().map_err(|rejection| match rejection {
             Rejection::Token(refusal) => AdmissionRefusal::Token(refusal),
             rejection => AdmissionRefusal::Rejected(rejection),
         })?;
-        self.world.surroundings.reach(FaultPoint::AdmitCommitted);
-        let read = self
-            .core
-            .read_within(self.timeout(), |state| self.welcome(state, &candidate));
-        read.await.map_err(undecided)?.value
+        self.context
+            .platform
+            .fault_point(FaultPoint::AdmitCommitted);
+        let read = self.core.read_with_timeout(self.timeout(), |state| {
+            self.issue_credentials(state, &candidate)
+        });
+        read.await.map_err(unavailable)?.value
     }
 
-    fn welcome(
+    /// Builds the response for an admitted node. Its certificate is signed by the oldest CA, which
+    /// all members trust even during a rotation.
+    fn issue_credentials(
         &self,
         state: &ClusterState,
         candidate: &Candidate,
@@ -229,12 +248,12 @@ impl AdmissionService {
         ) else {
             return Err(not_formed());
         };
-        let identity = PeerIdentity::of_node(self.cluster, candidate.id, candidate.roles);
-        let authority = authority.map_err(undecided)?;
+        let identity = PeerIdentity::for_node(self.cluster, candidate.id, candidate.roles);
+        let authority = authority.map_err(unavailable)?;
         let key = NodePublicKey::new(candidate.key);
         let certificate = authority
-            .issue(&identity, &key, self.world.clock.now())
-            .map_err(undecided)?;
+            .issue(&identity, &key, self.context.clock.now())
+            .map_err(unavailable)?;
         let member = state.view().member(candidate.id);
         Ok(Admitted {
             cluster: cluster.id,
@@ -242,12 +261,12 @@ impl AdmissionService {
             election_slot: member.and_then(|member| member.election_slot),
             certificate: certificate.to_vec(),
             authorities: trusted_authorities(state),
-            peers: peers(state, candidate.id),
+            peers: core_peers(state, candidate.id),
         })
     }
 }
 
-/// The oldest first.
+/// The serials and certificates of the trusted CAs, oldest first.
 pub(crate) fn trusted_authorities(state: &ClusterState) -> Vec<(u32, Vec<u8>)> {
     state
         .authorities()
@@ -255,8 +274,8 @@ pub(crate) fn trusted_authorities(state: &ClusterState) -> Vec<(u32, Vec<u8>)> {
         .collect()
 }
 
-/// The cores, for a node to call.
-pub(crate) fn peers(state: &ClusterState, except: NodeId) -> Vec<PeerHint> {
+/// The addresses of all cores other than `except`.
+pub(crate) fn core_peers(state: &ClusterState, except: NodeId) -> Vec<PeerHint> {
     state
         .view()
         .members()
@@ -277,11 +296,12 @@ fn malformed(error: impl ToString) -> AdmissionRefusal {
 }
 
 fn not_formed() -> AdmissionRefusal {
-    undecided("it is not formed yet")
+    unavailable("the cluster is not formed yet")
 }
 
-fn undecided(error: impl ToString) -> AdmissionRefusal {
-    AdmissionRefusal::Undecided {
+/// Builds the refusal for a transient failure, such as a missing quorum. The caller may retry.
+fn unavailable(error: impl ToString) -> AdmissionRefusal {
+    AdmissionRefusal::Unavailable {
         detail: error.to_string(),
     }
 }

@@ -1,4 +1,6 @@
-//! The leader forgets nodes that have been down for long.
+//! Autoclean: the leader removes members that have been down for longer than the configured limit.
+//!
+//! Removal takes the same path as `quorate cluster force-leave`, so it never breaks a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +8,7 @@ use std::time::Duration;
 
 use quorate_model::cluster::member::{Liveness, Member};
 use quorate_model::cluster::node_name::NodeName;
-use quorate_model::cluster::rules::{AutocleanPolicy, VoterHealth, to_forget};
+use quorate_model::cluster::rules::{AutocleanPolicy, VoterHealth, members_to_autoclean};
 use quorate_model::ids::{NodeId, Timestamp};
 use tokio::time::Instant;
 
@@ -15,18 +17,18 @@ use crate::metrics::Role;
 use crate::state::clock::WallClock;
 use crate::state::cluster_time::ClusterTime;
 
-/// Nodes are forgotten after minutes at the earliest.
-const LOOK: Duration = Duration::from_secs(1);
+/// Autoclean limits are minutes or more, so a coarse interval is enough.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Cleaner {
     control: Arc<ControlService>,
     time: Arc<ClusterTime>,
     policy: AutocleanPolicy,
-    /// Since when this core leads.
-    led: Option<Instant>,
-    /// Cores that do not answer, since when. That a core is down stands in the state only if it
-    /// serves clients.
-    silent: BTreeMap<NodeId, Instant>,
+    /// When this core became the leader; `None` while it is not.
+    leader_since: Option<Instant>,
+    /// When each unreachable core was first found unreachable. Tracked here because the cluster
+    /// state marks a core down only if it also serves clients and therefore holds a lease.
+    unreachable_since: BTreeMap<NodeId, Instant>,
 }
 
 pub(crate) async fn run(control: Arc<ControlService>, time: Arc<ClusterTime>) {
@@ -38,63 +40,72 @@ pub(crate) async fn run(control: Arc<ControlService>, time: Arc<ClusterTime>) {
         control,
         time,
         policy,
-        led: None,
-        silent: BTreeMap::new(),
+        leader_since: None,
+        unreachable_since: BTreeMap::new(),
     };
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         if cleaner.control.core.metrics().role == Role::Leader {
-            cleaner.look().await;
+            cleaner.remove_overdue_members().await;
         } else {
-            cleaner.led = None;
-            cleaner.silent.clear();
+            cleaner.leader_since = None;
+            cleaner.unreachable_since.clear();
         }
     }
 }
 
 impl Cleaner {
-    async fn look(&mut self) {
-        self.led.get_or_insert_with(Instant::now);
-        self.listen().await;
-        // Whether somebody is due by time; who answers now is asked for only then.
+    async fn remove_overdue_members(&mut self) {
+        self.leader_since.get_or_insert_with(Instant::now);
+        self.probe_cores().await;
+        // First assume that all voters are reachable, and run the real quorum check only if a
+        // member is overdue.
         let voters = self.control.core.metrics().voters.clone();
-        let all = VoterHealth {
+        let all_alive = VoterHealth {
             alive: voters.clone(),
             voters,
         };
-        if self.due(&all).is_empty() {
+        if self.overdue_members(&all_alive).is_empty() {
             return;
         }
-        let Ok(tier) = self.control.tier().await else {
+        let Ok(voter_health) = self.control.voter_health().await else {
             return;
         };
-        for name in self.due(&tier) {
-            // What holds when people ask for it holds here.
-            let own = self.control.core.node();
-            match self.control.force_leave(own, &name).await {
-                Ok(_) => tracing::info!(%name, "a node that was down for long is forgotten"),
-                Err(refusal) => tracing::debug!(%name, %refusal, "a node is not forgotten yet"),
+        for name in self.overdue_members(&voter_health) {
+            // The same safety checks apply as for an operator's `force-leave`.
+            let own_id = self.control.core.node();
+            match self.control.force_leave(own_id, &name).await {
+                Ok(_) => {
+                    tracing::info!(node = %name, "autoclean: removing a node that stayed down");
+                }
+                Err(refusal) => {
+                    tracing::debug!(node = %name, %refusal, "autoclean: removal deferred");
+                }
             }
         }
     }
 
-    /// Notes which cores are silent.
-    async fn listen(&mut self) {
+    /// Updates `unreachable_since`, if autoclean is enabled for cores.
+    async fn probe_cores(&mut self) {
         if self.policy.cores_ms.is_none() {
             return;
         }
         let metrics = self.control.core.metrics();
         for core in &metrics.voters {
-            if *core == metrics.node || self.control.ask_report(*core).await.is_some() {
-                self.silent.remove(core);
+            if *core == metrics.node || self.control.fetch_report(*core).await.is_some() {
+                self.unreachable_since.remove(core);
             } else {
-                self.silent.entry(*core).or_insert_with(Instant::now);
+                self.unreachable_since
+                    .entry(*core)
+                    .or_insert_with(Instant::now);
             }
         }
-        self.silent.retain(|core, _| metrics.voters.contains(core));
+        self.unreachable_since
+            .retain(|core, _| metrics.voters.contains(core));
     }
 
-    fn due(&self, tier: &VoterHealth) -> Vec<NodeName> {
+    /// The names of the members that have been down long enough to be removed.
+    fn overdue_members(&self, voter_health: &VoterHealth) -> Vec<NodeName> {
         let now = self.time.now();
         let members = self.control.core.read_stale(|state| {
             let members = state.view().members().filter(|member| !member.retiring);
@@ -103,26 +114,28 @@ impl Cleaner {
         let members = members
             .value
             .into_iter()
-            .map(|member| self.judged(member, now));
+            .map(|member| self.with_observed_liveness(member, now));
         let members: Vec<Member> = members.collect();
-        let due = to_forget(members.iter(), tier, self.policy, now);
-        let due = members
+        let overdue = members_to_autoclean(members.iter(), voter_health, self.policy, now);
+        let overdue = members
             .into_iter()
-            .filter(|member| due.contains(&member.id));
-        due.map(|member| member.name).collect()
+            .filter(|member| overdue.contains(&member.id));
+        overdue.map(|member| member.name).collect()
     }
 
-    fn judged(&self, mut member: Member, now: Timestamp) -> Member {
-        let before = |at: Option<&Instant>| {
-            let ms = at.map_or(0, |at| at.elapsed().as_millis() as u64);
-            Timestamp::new(now.get().saturating_sub(ms))
+    /// Adjusts `member.liveness` to what this leader has observed itself.
+    fn with_observed_liveness(&self, mut member: Member, now: Timestamp) -> Member {
+        let to_timestamp = |instant: Option<&Instant>| {
+            let elapsed_ms = instant.map_or(0, |instant| instant.elapsed().as_millis() as u64);
+            Timestamp::new(now.get().saturating_sub(elapsed_ms))
         };
-        if let Some(silent) = self.silent.get(&member.id) {
-            let since = before(Some(silent));
+        if let Some(unreachable_since) = self.unreachable_since.get(&member.id) {
+            let since = to_timestamp(Some(unreachable_since));
             member.liveness = Liveness::Down { since };
         } else if let Liveness::Down { since } = &mut member.liveness {
-            // Where the whole cluster was down, the others need time to come back.
-            *since = before(self.led.as_ref()).max(*since);
+            // Count downtime only from the start of this leadership: after an outage of the whole
+            // cluster, the other nodes need time to restart.
+            *since = to_timestamp(self.leader_since.as_ref()).max(*since);
         }
         member
     }

@@ -1,14 +1,13 @@
-//! Certificates that renew themselves, and the change from one authority to the
-//! next.
+//! Automatic renewal of node certificates, and rotation of the cluster's CA.
 //!
 //! ```text
-//! rotate: authority n+1 is added ── every core trusts both
-//!         when all of them say so ── every core takes a certificate of n+1
-//! finish: n is removed
+//! rotate: CA n+1 is added       ── every core trusts both CAs
+//!         all report that trust ── every core gets a certificate from n+1
+//! finish: CA n is removed
 //! ```
 //!
-//! A core that is away when the new authority comes still gets along with the
-//! others: until it has heard of it, nobody shows a certificate of it.
+//! A core that is down when the new CA is added can still connect later: no node presents a
+//! certificate from the new CA until every core trusts it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,135 +27,150 @@ use crate::api::control::ControlService;
 use crate::api::queries::QueryError;
 use crate::membership::admission::trusted_authorities;
 use crate::node::active_member::ActiveMember;
-use crate::node::core_node::{CoreNode, Inner};
+use crate::node::core_node::{CoreNode, NodeInner};
 use crate::node::error::NodeError;
-use crate::node::identity::{Membership, MembershipState, authority};
+use crate::node::identity::{Membership, MembershipState, load_authority};
 use crate::node::platform::FaultPoint;
 
-/// What is to be done about a node's credentials.
+/// The next update that a node's credentials need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Due {
-    Nothing,
-    /// Other authorities are to be trusted; the certificate stays.
-    Trust,
-    /// A certificate of the newest authority, once everybody trusts that.
-    OtherSigner,
-    /// A new one of the same authority. That needs nobody else.
-    Renewal,
+enum CredentialAction {
+    UpToDate,
+    /// Update the set of trusted CAs and keep the certificate.
+    UpdateTrust,
+    /// Get a certificate from the newest CA, once all nodes trust that CA.
+    SwitchCa,
+    /// Get a new certificate from the same CA. This does not depend on other nodes.
+    Renew,
 }
 
-fn due(stored: &StoredCredentials, known: &[(u32, Vec<u8>)], now: Timestamp) -> Due {
-    let Some((newest, _)) = known.last() else {
-        // Nothing is known yet: the log has not been read.
-        return Due::Nothing;
+/// Compares the stored credentials with `cluster_cas`: the serials and certificates of the CAs in
+/// the cluster state, oldest first.
+fn next_action(
+    stored: &StoredCredentials,
+    cluster_cas: &[(u32, Vec<u8>)],
+    now: Timestamp,
+) -> CredentialAction {
+    let Some((newest, _)) = cluster_cas.last() else {
+        // The Raft log has not been replayed yet.
+        return CredentialAction::UpToDate;
     };
     let mut trusted = stored.authorities.clone();
     trusted.sort_unstable();
-    let signer = stored.signer();
-    let signer_is_known = known.iter().any(|(serial, _)| *serial == signer);
-    if trusted != known && signer_is_known {
-        Due::Trust
-    } else if signer_is_known && is_untimely(stored.issued, now) {
-        // Before another authority: that may have to wait for a node that is away for long.
-        Due::Renewal
+    let signer = stored.issuer_serial();
+    let signer_is_known = cluster_cas.iter().any(|(serial, _)| *serial == signer);
+    if trusted != cluster_cas && signer_is_known {
+        CredentialAction::UpdateTrust
+    } else if signer_is_known && needs_renewal(stored.issued_at, now) {
+        // Renewal comes before switching CA, which may wait a long time for a node that is down.
+        CredentialAction::Renew
     } else if signer != *newest {
-        Due::OtherSigner
+        CredentialAction::SwitchCa
     } else {
-        Due::Nothing
+        CredentialAction::UpToDate
     }
 }
 
-/// Keeps this node's credentials as they should be.
-pub(crate) async fn keep(inner: Arc<Inner>, life: Arc<ActiveMember>) {
-    if inner.world.settings.pki.is_some() {
-        // The operator renews those.
+/// Periodically renews this core's certificate and updates its trusted CAs.
+pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
+    if inner.context.settings.pki.is_some() {
+        // Certificates from an external CA are renewed by the operator.
         return;
     }
     loop {
-        tokio::time::sleep(inner.world.settings.timing.certificate_check).await;
+        tokio::time::sleep(inner.context.settings.timing.certificate_check).await;
         let identity = inner.identity();
-        let Some(membership) = identity.membership().filter(|it| it.node == life.node) else {
+        let Some(membership) = identity
+            .membership()
+            .filter(|membership| membership.node == active.node)
+        else {
             return;
         };
-        let now = inner.world.clock.now();
-        let known = life.core.read_stale(trusted_authorities).value;
-        let kept = match due(&membership.credentials, &known, now) {
-            Due::Nothing => continue,
-            Due::Trust => trust(&inner, &life, membership, known).await,
-            Due::Renewal => {
-                let signer = membership.credentials.signer();
-                renew(&inner, &life, membership, known, signer).await
+        let now = inner.context.clock.now();
+        let cluster_cas = active.core.read_stale(trusted_authorities).value;
+        let result = match next_action(&membership.credentials, &cluster_cas, now) {
+            CredentialAction::UpToDate => continue,
+            CredentialAction::UpdateTrust => {
+                update_trust(&inner, &active, membership, cluster_cas).await
             }
-            Due::OtherSigner if is_trusted_by_all(&life, &known).await => {
-                let newest = known.last().map_or(0, |(serial, _)| *serial);
-                renew(&inner, &life, membership, known, newest).await
+            CredentialAction::Renew => {
+                let signer = membership.credentials.issuer_serial();
+                renew_certificate(&inner, &active, membership, cluster_cas, signer).await
             }
-            Due::OtherSigner => continue,
+            CredentialAction::SwitchCa if is_trusted_by_all(&active, &cluster_cas).await => {
+                let newest = cluster_cas.last().map_or(0, |(serial, _)| *serial);
+                renew_certificate(&inner, &active, membership, cluster_cas, newest).await
+            }
+            CredentialAction::SwitchCa => continue,
         };
-        match kept {
+        match result {
             Ok(()) => {}
             Err(NodeError::Disk(error)) => return inner.fail(error.to_string()),
-            Err(error) => tracing::error!(%error, "this node's certificate was not renewed"),
+            Err(error) => {
+                tracing::error!(%error, "failed to update this node's TLS credentials; retrying");
+            }
         }
     }
 }
 
-/// What a replicant's credentials lack, by those of this core: it takes the certificate of
-/// an authority when the cores do.
-pub(crate) fn certify(
+/// Issues new credentials to a replicant, or returns `None` if its current ones are up to date. The
+/// certificate comes from the CA that signed this core's, so replicants switch CA when cores do.
+pub(crate) fn renew_for_replicant(
     control: &ControlService,
     node: NodeId,
-    held: &HeldCredentials,
+    current: &HeldCredentials,
 ) -> Result<Option<IssuedCredentials>, String> {
-    let (now, signer) = (control.clock.now(), control.authority.load(Relaxed));
+    let (now, signer) = (control.clock.now(), control.signing_ca_serial.load(Relaxed));
     let issue = |state: &ClusterState| {
-        let known = trusted_authorities(state);
-        let mut trusted = held.trusted.clone();
+        let cluster_cas = trusted_authorities(state);
+        let mut trusted = current.trusted.clone();
         trusted.sort_unstable();
-        let is_trust_good = known.iter().map(|(serial, _)| *serial).eq(trusted);
-        if is_trust_good && held.signer == signer && !is_untimely(held.issued, now) {
+        let is_trust_current = cluster_cas.iter().map(|(serial, _)| *serial).eq(trusted);
+        if is_trust_current && current.signer == signer && !needs_renewal(current.issued, now) {
             return Ok(None);
         }
         let view = state.view();
         let (Some(cluster), Some(member)) = (view.cluster(), view.member(node)) else {
-            return Err(format!("node {node} is not known here yet"));
+            return Err(format!(
+                "node {node} is not in this core's cluster state yet"
+            ));
         };
-        let authority = authority(cluster.id, state, signer);
-        let authority = authority.ok_or("this core's authority is not known here yet")?;
+        let authority = load_authority(cluster.id, state, signer);
+        let authority =
+            authority.ok_or("this core's signing CA is not in its cluster state yet")?;
         let authority = authority.map_err(|error| error.to_string())?;
-        let identity = PeerIdentity::of_node(cluster.id, node, member.roles);
+        let identity = PeerIdentity::for_node(cluster.id, node, member.roles);
         let key = NodePublicKey::new(member.key);
         let issued = authority.issue(&identity, &key, now);
         Ok(Some(IssuedCredentials {
             certificate: issued.map_err(|error| error.to_string())?.to_vec(),
-            authorities: with_signer_first(known, signer),
+            authorities: with_signer_first(cluster_cas, signer),
             issued: now,
         }))
     };
     control.core.read_stale(issue).value
 }
 
-/// Two thirds of its time are over; or it has not begun, since it was made by a clock that was
-/// wrong.
-fn is_untimely(issued: Timestamp, now: Timestamp) -> bool {
+/// Whether two thirds of the certificate's lifetime have passed, or it is not valid yet because the
+/// clock was wrong when it was issued.
+fn needs_renewal(issued: Timestamp, now: Timestamp) -> bool {
     let lifetime = NODE_LIFETIME.whole_milliseconds();
     let is_old = i128::from(now.millis_since(issued)) * 3 > lifetime * 2;
     is_old || i128::from(issued.millis_since(now)) > CLOCK_SKEW.whole_milliseconds()
 }
 
-/// Whether every other core, and every replicant that is there, says that it trusts the
-/// newest authority.
-async fn is_trusted_by_all(life: &ActiveMember, known: &[(u32, Vec<u8>)]) -> bool {
-    let newest = known.last().map_or(0, |(serial, _)| *serial);
-    let others = life.core.read_stale(|state| {
+/// Whether every other core, and every replicant that is up, reports that it trusts the newest CA.
+async fn is_trusted_by_all(active: &ActiveMember, cluster_cas: &[(u32, Vec<u8>)]) -> bool {
+    let newest = cluster_cas.last().map_or(0, |(serial, _)| *serial);
+    let peers = active.core.read_stale(|state| {
         let members = state.view().members();
-        let others = members.filter(|member| member.id != life.node);
-        // A replicant that comes back asks to be let in again.
-        let asked = others.filter(|member| member.roles.is_core() || member.is_up());
-        asked.map(|member| member.id).collect::<Vec<_>>()
+        let peers = members.filter(|member| member.id != active.node);
+        // A replicant that is down requests admission again when it returns.
+        let required = peers.filter(|member| member.roles.is_core() || member.is_up());
+        required.map(|member| member.id).collect::<Vec<_>>()
     });
-    for node in others.value {
-        let report = life.control.ask_report(node).await;
+    for node in peers.value {
+        let report = active.control.fetch_report(node).await;
         if report.is_none_or(|report| report.trusted < newest) {
             return false;
         }
@@ -164,86 +178,94 @@ async fn is_trusted_by_all(life: &ActiveMember, known: &[(u32, Vec<u8>)]) -> boo
     true
 }
 
-async fn trust(
-    inner: &Arc<Inner>,
-    life: &ActiveMember,
+async fn update_trust(
+    inner: &Arc<NodeInner>,
+    active: &ActiveMember,
     membership: &Membership,
-    known: Vec<(u32, Vec<u8>)>,
+    cluster_cas: Vec<(u32, Vec<u8>)>,
 ) -> Result<(), NodeError> {
     let mut credentials = membership.credentials.clone();
-    let signer = credentials.signer();
-    credentials.authorities = with_signer_first(known, signer);
-    put(inner, life, credentials).await
+    let signer = credentials.issuer_serial();
+    credentials.authorities = with_signer_first(cluster_cas, signer);
+    install_credentials(inner, active, credentials).await
 }
 
-async fn renew(
-    inner: &Arc<Inner>,
-    life: &ActiveMember,
+/// Issues and installs a new certificate for this core from the CA with serial `signer`.
+async fn renew_certificate(
+    inner: &Arc<NodeInner>,
+    active: &ActiveMember,
     membership: &Membership,
-    known: Vec<(u32, Vec<u8>)>,
+    cluster_cas: Vec<(u32, Vec<u8>)>,
     signer: u32,
 ) -> Result<(), NodeError> {
-    let (cluster, now) = (membership.cluster, inner.world.clock.now());
-    let signer = |state: &_| authority(cluster, state, signer);
-    let Some(authority) = life.core.read_stale(signer).value.transpose()? else {
+    let (cluster, now) = (membership.cluster, inner.context.clock.now());
+    let load_signer = |state: &_| load_authority(cluster, state, signer);
+    let Some(authority) = active.core.read_stale(load_signer).value.transpose()? else {
         return Ok(());
     };
     let key = NodeKey::restore(membership.credentials.key.as_bytes())?;
-    let identity = PeerIdentity::of_node(cluster, membership.node, membership.roles);
+    let identity = PeerIdentity::for_node(cluster, membership.node, membership.roles);
     let certificate = authority.issue(&identity, &key.public(), now)?;
     let credentials = StoredCredentials {
         key: membership.credentials.key.clone(),
         certificate: certificate.to_vec(),
-        authorities: with_signer_first(known, authority.serial()),
-        issued: now,
+        authorities: with_signer_first(cluster_cas, authority.serial()),
+        issued_at: now,
     };
-    put(inner, life, credentials).await?;
-    tracing::info!(authority = authority.serial(), "took a new certificate");
+    install_credentials(inner, active, credentials).await?;
+    tracing::info!(ca_serial = authority.serial(), "renewed node certificate");
     Ok(())
 }
 
-fn with_signer_first(mut known: Vec<(u32, Vec<u8>)>, signer: u32) -> Vec<(u32, Vec<u8>)> {
-    known.sort_by_key(|(serial, _)| *serial != signer);
-    known
+/// Moves the signing CA to the front, where stored credentials expect it.
+fn with_signer_first(mut cluster_cas: Vec<(u32, Vec<u8>)>, signer: u32) -> Vec<(u32, Vec<u8>)> {
+    cluster_cas.sort_by_key(|(serial, _)| *serial != signer);
+    cluster_cas
 }
 
-async fn put(
-    inner: &Arc<Inner>,
-    life: &ActiveMember,
+/// Persists `credentials`, then uses them in the transport and in this node's status report.
+async fn install_credentials(
+    inner: &Arc<NodeInner>,
+    active: &ActiveMember,
     credentials: StoredCredentials,
 ) -> Result<(), NodeError> {
     let loaded = credentials.load()?;
-    let (signer, trusted) = (credentials.signer(), credentials.newest_trusted());
+    let (signer, trusted) = (credentials.issuer_serial(), credentials.newest_ca_serial());
     inner
-        .change(|identity| {
-            if let MembershipState::In(membership) = &mut identity.standing {
+        .update_identity(|identity| {
+            if let MembershipState::InCluster(membership) = &mut identity.state {
                 membership.credentials = credentials;
             }
         })
         .await?;
-    let surroundings = &inner.world.surroundings;
-    surroundings.reach(FaultPoint::CredentialsKept);
-    life.transport.renew(&loaded)?;
-    life.control.authority.store(signer, Relaxed);
-    life.control.trusted.store(trusted, Relaxed);
+    let platform = &inner.context.platform;
+    platform.fault_point(FaultPoint::CredentialsPersisted);
+    active.transport.set_credentials(&loaded)?;
+    active.control.signing_ca_serial.store(signer, Relaxed);
+    active
+        .control
+        .newest_trusted_ca_serial
+        .store(trusted, Relaxed);
     Ok(())
 }
 
 impl CoreNode {
-    /// Makes a new authority. Once all cores have heard of it, each takes a
-    /// certificate of it; the old one is trusted until
-    /// [`CoreNode::finish_rotation`].
+    /// Starts a CA rotation by adding a new CA. Once all cores trust it, each gets a certificate
+    /// from it. The old CA stays trusted until [`CoreNode::finish_rotation`].
     pub async fn rotate_authority(&self) -> Result<(), QueryError> {
-        if self.inner.world.settings.pki.is_some() {
-            return Err(QueryError::OwnPki);
+        if self.inner.context.settings.pki.is_some() {
+            return Err(QueryError::ExternalCa);
         }
         let identity = self.inner.identity();
         let membership = identity.membership().ok_or(QueryError::NotInCluster)?;
         let status = self.confirmed_status().await?;
-        let serial = status.authority + 1;
-        let made =
-            CertificateAuthority::make(membership.cluster, serial, self.inner.world.clock.now());
-        let authority = made.map_err(|error| QueryError::Internal(error.to_string()))?;
+        let serial = status.newest_ca_serial + 1;
+        let generated = CertificateAuthority::generate(
+            membership.cluster,
+            serial,
+            self.inner.context.clock.now(),
+        );
+        let authority = generated.map_err(|error| QueryError::Internal(error.to_string()))?;
         self.propose(Command::AddAuthority {
             serial,
             certificate: authority.certificate().to_vec(),
@@ -252,35 +274,35 @@ impl CoreNode {
         .await
     }
 
-    /// Ends the trust in the old authority. Refused while a member may still need
-    /// it: one that does not answer, or that has no new certificate yet.
+    /// Removes the old CA. Fails while a member may still need it, because the member is
+    /// unreachable or has no certificate from the new CA yet.
     pub async fn finish_rotation(&self) -> Result<(), QueryError> {
         let status = self.confirmed_status().await?;
-        if status.authorities < 2 {
+        if status.ca_count < 2 {
             return Err(QueryError::NoRotation);
         }
-        let newest = status.authority;
-        let late = status.members.iter().filter(|member| {
+        let newest = status.newest_ca_serial;
+        let not_renewed = status.members.iter().filter(|member| {
             let report = status.reports.get(&member.id);
             report.is_none_or(|report| report.authority != newest)
         });
-        let late: Vec<String> = late.map(|member| member.name.to_string()).collect();
-        if !late.is_empty() {
-            return Err(QueryError::StillNeeded {
-                nodes: late.join(", "),
+        let not_renewed: Vec<String> = not_renewed.map(|member| member.name.to_string()).collect();
+        if !not_renewed.is_empty() {
+            return Err(QueryError::OldCaStillNeeded {
+                nodes: not_renewed.join(", "),
             });
         }
-        let surroundings = &self.inner.world.surroundings;
-        surroundings.reach(FaultPoint::AuthorityUnneeded);
+        let platform = &self.inner.context.platform;
+        platform.fault_point(FaultPoint::AuthorityUnneeded);
         let command = Command::RemoveAuthority {
             serial: newest - 1,
             renewed: status.members.iter().map(|member| member.id).collect(),
         };
         self.propose(command).await.map_err(|error| match error {
-            // It was admitted meanwhile, and has got a certificate of the old one.
-            QueryError::Rejected(Rejection::AuthorityNeeded { node }) => {
-                let name = self.name_of(node).unwrap_or_else(|| node.to_string());
-                QueryError::StillNeeded { nodes: name }
+            // The node was admitted after the check above, with a certificate from the old CA.
+            QueryError::Rejected(Rejection::AuthorityInUse { node }) => {
+                let name = self.member_name(node).unwrap_or_else(|| node.to_string());
+                QueryError::OldCaStillNeeded { nodes: name }
             }
             other => other,
         })
@@ -291,34 +313,58 @@ impl CoreNode {
 mod tests {
     use super::*;
 
-    fn authority(serial: u32) -> (u32, Vec<u8>) {
+    fn test_ca(serial: u32) -> (u32, Vec<u8>) {
         (serial, vec![1])
     }
 
-    fn stored(authorities: Vec<(u32, Vec<u8>)>) -> StoredCredentials {
+    fn stored_credentials(authorities: Vec<(u32, Vec<u8>)>) -> StoredCredentials {
         StoredCredentials {
             key: SecretKey::new(Vec::new()),
             certificate: Vec::new(),
             authorities,
-            issued: Timestamp::new(0),
+            issued_at: Timestamp::new(0),
         }
     }
 
     #[test]
-    fn trust_comes_before_the_certificate() {
-        let day = 24 * 3600 * 1000;
-        let at = |days: u64| Timestamp::new(days * day);
-        let (one, both) = (vec![authority(1)], vec![authority(1), authority(2)]);
-        assert_eq!(due(&stored(one.clone()), &one, at(59)), Due::Nothing);
-        assert_eq!(due(&stored(one.clone()), &one, at(61)), Due::Renewal);
-        assert_eq!(due(&stored(one.clone()), &[], at(61)), Due::Nothing);
-        assert_eq!(due(&stored(one), &both, at(1)), Due::Trust);
-        assert_eq!(due(&stored(both.clone()), &both, at(1)), Due::OtherSigner);
-        // Who is waited for may be away for long.
-        assert_eq!(due(&stored(both.clone()), &both, at(61)), Due::Renewal);
+    fn new_ca_is_trusted_before_switching_certificate() {
+        let day_ms = 24 * 3600 * 1000;
+        let at_day = |days: u64| Timestamp::new(days * day_ms);
+        let (old_only, both) = (vec![test_ca(1)], vec![test_ca(1), test_ca(2)]);
+        assert_eq!(
+            next_action(&stored_credentials(old_only.clone()), &old_only, at_day(59)),
+            CredentialAction::UpToDate
+        );
+        assert_eq!(
+            next_action(&stored_credentials(old_only.clone()), &old_only, at_day(61)),
+            CredentialAction::Renew
+        );
+        assert_eq!(
+            next_action(&stored_credentials(old_only.clone()), &[], at_day(61)),
+            CredentialAction::UpToDate
+        );
+        assert_eq!(
+            next_action(&stored_credentials(old_only), &both, at_day(1)),
+            CredentialAction::UpdateTrust
+        );
+        assert_eq!(
+            next_action(&stored_credentials(both.clone()), &both, at_day(1)),
+            CredentialAction::SwitchCa
+        );
+        // Renewal does not wait for the switch, which a node that is down may block for long.
+        assert_eq!(
+            next_action(&stored_credentials(both.clone()), &both, at_day(61)),
+            CredentialAction::Renew
+        );
         let rotated = with_signer_first(both.clone(), 2);
-        assert_eq!(rotated, [authority(2), authority(1)]);
-        assert_eq!(due(&stored(rotated.clone()), &both, at(1)), Due::Nothing);
-        assert_eq!(due(&stored(rotated), &[authority(2)], at(1)), Due::Trust);
+        assert_eq!(rotated, [test_ca(2), test_ca(1)]);
+        assert_eq!(
+            next_action(&stored_credentials(rotated.clone()), &both, at_day(1)),
+            CredentialAction::UpToDate
+        );
+        assert_eq!(
+            next_action(&stored_credentials(rotated), &[test_ca(2)], at_day(1)),
+            CredentialAction::UpdateTrust
+        );
     }
 }

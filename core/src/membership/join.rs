@@ -1,13 +1,13 @@
-//! The joiner's side of joining a cluster.
+//! The joining core's side of a join.
 //!
 //! ```text
-//! intent on disk -> asked, admitted -> new identity on disk -> learner -> voter
-//!        a crash: asks again            a crash: goes on as that node
+//! intent persisted -> admitted -> new identity persisted -> learner -> voter
+//!    after a crash: retries          after a crash: continues as the new node
 //! ```
 //!
-//! The new identity is written in one piece. Before that the node is who it was,
-//! after it the old data counts no more. Whoever gets the same question again,
-//! from the same node id, gives the same answer.
+//! The new identity is written atomically. Until then the node keeps its old identity and data;
+//! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
+//! given node ID.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,137 +18,138 @@ use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogLayout;
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::{
-    AdmissionClient, AdmissionError, AdmissionGrant, Applicant, places,
+    AdmissionClient, AdmissionError, AdmissionGrant, Applicant, join_targets,
 };
 use quorate_transport::{JoinConnectionError, JoinToken, NodeKey};
 
 use crate::bootstrap::startup::new_node_id;
 use crate::membership::join_error::{JoinError, RetryDecision};
 use crate::membership::operation::{MembershipOperation, OperationStep};
-use crate::node::core_node::{CoreNode, Inner, NodeSettings};
+use crate::node::core_node::{CoreNode, NodeInner, NodeSettings};
 use crate::node::error::NodeError;
 use crate::node::identity::{MemberStage, Membership, MembershipState, PendingJoin};
 use crate::node::platform::FaultPoint;
 
-/// Between two attempts.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Cores that operators named, of which the latest are kept.
-const MOST_NAMED: usize = 16;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Limit on operator-supplied core addresses (the newest are kept) and on discovered ones.
+const MAX_SEED_ADDRESSES: usize = 16;
 
-/// What an operator asks for.
+/// The arguments of `quorate node join`.
 #[derive(Debug, Clone)]
 pub struct JoinOptions {
-    /// Where a core of the cluster is: host and port.
+    /// The `host:port` of any core of the target cluster.
     pub core: String,
+    /// `None` to authenticate with the cookie.
     pub token: Option<JoinToken>,
-    /// This node's own data may go.
+    /// Whether this node's existing data may be discarded.
     pub may_wipe: bool,
 }
 
 impl CoreNode {
-    /// Begins to join, when nothing speaks against it here; [`CoreNode::watch_work`]
-    /// tells how it goes on. While a join is unanswered, what is ordered is added to
-    /// it: another core to ask, another token, the leave to wipe.
-    pub async fn join(&self, order: JoinOptions) -> Result<(), JoinError> {
-        self.join_if(order, |_| true).await
+    /// Starts joining a cluster after local checks; [`CoreNode::watch_operation`] reports progress.
+    ///
+    /// If a join is already pending, `options` is merged into it: another core to try, a new token,
+    /// or permission to wipe.
+    pub async fn join(&self, options: JoinOptions) -> Result<(), JoinError> {
+        self.join_if(options, |_| true).await
     }
 
-    /// Not if the node stands otherwise by the time at which it would begin.
+    /// Like `join`, but fails unless `precondition` holds once the membership lock is taken.
     pub(crate) async fn join_if(
         &self,
-        order: JoinOptions,
-        may: fn(&MembershipState) -> bool,
+        options: JoinOptions,
+        precondition: fn(&MembershipState) -> bool,
     ) -> Result<(), JoinError> {
         let node = self.clone();
-        let begun = self
+        let result = self
             .inner
-            .to_its_end(async move { node.begin_to_join(order, may).await });
-        begun.await.unwrap_or(Err(JoinError::Stopping))
+            .run_to_completion(async move { node.start_join(options, precondition).await });
+        result.await.unwrap_or(Err(JoinError::Stopping))
     }
 
-    async fn begin_to_join(
+    async fn start_join(
         &self,
-        order: JoinOptions,
-        may: fn(&MembershipState) -> bool,
+        options: JoinOptions,
+        precondition: fn(&MembershipState) -> bool,
     ) -> Result<(), JoinError> {
         let inner = &self.inner;
-        if !inner.world.settings.roles.is_core() {
+        if !inner.context.settings.roles.is_core() {
             return Err(JoinError::NotACore);
         }
-        let _changing = inner.changing.lock().await;
+        let _membership_guard = inner.membership_lock.lock().await;
         let identity = inner.identity();
-        if !may(&identity.standing) {
-            return Err(JoinError::GivenUp);
+        if !precondition(&identity.state) {
+            return Err(JoinError::Cancelled);
         }
-        if identity.joining.is_some() {
-            return inner.ask_also(order).await;
+        if identity.pending_join.is_some() {
+            return inner.update_pending_join(options).await;
         }
-        let is_arriving = identity
+        let awaits_promotion = identity
             .membership()
-            .is_some_and(|it| it.stage == MemberStage::Joining);
-        if is_arriving {
+            .is_some_and(|membership| membership.stage == MemberStage::Joining);
+        if awaits_promotion {
             return Err(JoinError::Busy);
         }
-        if order.token.is_none() && inner.world.settings.cookie.is_none() {
+        if options.token.is_none() && inner.context.settings.cookie.is_none() {
             return Err(AdmissionError::NoProof.into());
         }
-        inner.check_alone(order.may_wipe)?;
+        inner.check_can_abandon_cluster(options.may_wipe)?;
         let key = NodeKey::generate().map_err(|error| JoinError::Node(error.to_string()))?;
-        let node = new_node_id(&inner.world);
+        let node = new_node_id(&inner.context);
         let pending = PendingJoin {
-            named: vec![order.core],
+            seed_addresses: vec![options.core],
             cluster: None,
             cores: Vec::new(),
-            token: order.token.as_ref().map(secret),
+            token: options.token.as_ref().map(token_to_secret),
             node,
             key: SecretKey::new(key.bytes().to_vec()),
-            may_wipe: order.may_wipe,
+            may_wipe: options.may_wipe,
         };
-        let changed = inner.change(|identity| identity.joining = Some(pending));
-        changed
+        let update = inner.update_identity(|identity| identity.pending_join = Some(pending));
+        update
             .await
             .map_err(|error| JoinError::Node(error.to_string()))?;
-        inner.world.surroundings.reach(FaultPoint::JoinIntended);
-        inner
-            .work
-            .send_replace(Some(MembershipOperation::at(OperationStep::Asking)));
+        inner.context.platform.fault_point(FaultPoint::JoinIntended);
+        inner.operation.send_replace(Some(MembershipOperation::new(
+            OperationStep::RequestingAdmission,
+        )));
         inner.spawn(run(Arc::clone(inner), node));
         Ok(())
     }
 
-    /// Ends a join that waits for an answer.
-    pub(crate) async fn give_up_joining(&self) -> Result<(), JoinError> {
+    /// Cancels a pending join.
+    pub(crate) async fn cancel_join(&self) -> Result<(), JoinError> {
         let inner = &self.inner;
-        let _changing = inner.changing.lock().await;
-        let mut given_up = None;
-        let changed = inner.change(|identity| given_up = identity.joining.take());
-        changed
+        let _membership_guard = inner.membership_lock.lock().await;
+        let mut cancelled = None;
+        let update = inner.update_identity(|identity| cancelled = identity.pending_join.take());
+        update
             .await
             .map_err(|error| JoinError::Node(error.to_string()))?;
-        let pending = given_up.ok_or(JoinError::Busy)?;
-        inner.more.notify_one();
-        let name = &inner.world.settings.name;
-        let told = if pending.may_be_admitted() {
+        let pending = cancelled.ok_or(JoinError::Busy)?;
+        inner.join_updated.notify_one();
+        let name = &inner.context.settings.name;
+        let message = if pending.may_be_admitted() {
             format!(
-                "gave up joining; if the cluster has let this node in after all, run there: \
-                 quorate cluster force-leave {name}"
+                "join cancelled, but the cluster may already have admitted this node; if so, run on \
+                 one of its cores: quorate cluster force-leave {name}"
             )
         } else {
-            String::from("gave up joining; the cluster has not let this node in")
+            String::from("join cancelled; the cluster has not admitted this node")
         };
-        inner.work.send_replace(Some(MembershipOperation {
-            outcome: Some(Ok(told)),
-            ..MembershipOperation::at(OperationStep::GivingUp)
+        inner.operation.send_replace(Some(MembershipOperation {
+            outcome: Some(Ok(message)),
+            ..MembershipOperation::new(OperationStep::CancellingJoin)
         }));
         Ok(())
     }
 }
 
-fn secret(token: &JoinToken) -> SecretKey {
+fn token_to_secret(token: &JoinToken) -> SecretKey {
     SecretKey::new(token.reveal().into_bytes())
 }
 
-fn token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionError> {
+fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionError> {
     let token = pending.token.as_ref().map(|token| {
         let text = String::from_utf8_lossy(token.as_bytes());
         text.parse::<JoinToken>()
@@ -156,7 +157,10 @@ fn token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionError> {
     Ok(token.transpose()?)
 }
 
-fn candidate(settings: &NodeSettings, pending: &PendingJoin) -> Result<Candidate, AdmissionError> {
+fn build_candidate(
+    settings: &NodeSettings,
+    pending: &PendingJoin,
+) -> Result<Candidate, AdmissionError> {
     let key = NodeKey::restore(pending.key.as_bytes())?;
     Ok(Candidate {
         id: pending.node,
@@ -168,92 +172,98 @@ fn candidate(settings: &NodeSettings, pending: &PendingJoin) -> Result<Candidate
     })
 }
 
-/// Asks one after the other until there is an answer.
-pub(crate) async fn run(inner: Arc<Inner>, node: NodeId) {
-    let mut turn = 0;
-    // A core has said that it may let this node in later. Then it ends nothing that
-    // another one cannot be reached.
-    let mut is_hopeful = false;
+/// Drives the pending join under the new ID `node`, trying each known core in turn until the join
+/// succeeds, fails permanently or is cancelled.
+pub(crate) async fn run(inner: Arc<NodeInner>, node: NodeId) {
+    let mut attempt = 0;
+    // Set once a core has reported a transient failure. From then on, an unreachable core is no
+    // reason to give up.
+    let mut saw_transient_error = false;
     loop {
-        let Some(asked) = inner.begin_attempt(node).await else {
+        let Some(attempted) = inner.begin_attempt(node).await else {
             return;
         };
-        let error = match inner.try_join(&asked, turn).await {
-            Ok(()) | Err(JoinError::Stopping | JoinError::GivenUp) => return,
+        let error = match inner.try_join(&attempted, attempt).await {
+            Ok(()) | Err(JoinError::Stopping | JoinError::Cancelled) => return,
             Err(error) => error,
         };
-        let Some(pending) = inner.pending(node) else {
+        let Some(pending) = inner.pending_join(node) else {
             return;
         };
-        if !pending.asks_like(&asked) {
-            // Another order came meanwhile; what the former led to ends nothing.
-            turn = 0;
+        if !pending.has_same_options(&attempted) {
+            // The operator changed the options during the attempt, so its error is obsolete.
+            attempt = 0;
             continue;
         }
-        is_hopeful |= error.is_passing();
-        let pause = match error.sequel(pending.may_be_admitted(), is_hopeful) {
-            RetryDecision::End => match inner.conclude(&pending, error).await {
+        saw_transient_error |= error.is_transient();
+        let delay = match error.retry_decision(pending.may_be_admitted(), saw_transient_error) {
+            RetryDecision::GiveUp => match inner.fail_join(&pending, error).await {
                 true => return,
                 false => continue,
             },
-            RetryDecision::AskAgain => {
-                inner.tell_obstacle(&error);
-                PAUSE
+            RetryDecision::Retry => {
+                inner.report_retryable_error(&error);
+                RETRY_DELAY
             }
-            RetryDecision::AwaitOrder => {
-                tracing::warn!(%error, "the join that was begun waits for an operator");
-                inner.tell_outcome(error);
+            RetryDecision::WaitForOperator => {
+                tracing::warn!(%error, "join blocked; waiting for an operator to retry or cancel it");
+                inner.report_failure(error);
                 Duration::MAX
             }
         };
         tokio::select! {
             biased;
             () = inner.stopping() => return,
-            // Whom the operator has named last comes first.
-            () = inner.more.notified() => turn = 0,
-            () = tokio::time::sleep(pause) => turn += 1,
+            // Start again with the address that the operator gave last.
+            () = inner.join_updated.notified() => attempt = 0,
+            () = tokio::time::sleep(delay) => attempt += 1,
         }
     }
 }
 
-impl Inner {
-    fn pending(&self, node: NodeId) -> Option<PendingJoin> {
+impl NodeInner {
+    /// Returns the pending join if it is still the one for the new ID `node`.
+    fn pending_join(&self, node: NodeId) -> Option<PendingJoin> {
         self.identity()
-            .joining
+            .pending_join
             .filter(|pending| pending.node == node)
     }
 
-    async fn ask_also(self: &Arc<Self>, order: JoinOptions) -> Result<(), JoinError> {
-        let changed = self.change(|identity| {
-            let Some(pending) = &mut identity.joining else {
+    /// Merges `options` into the pending join and wakes the join task.
+    async fn update_pending_join(self: &Arc<Self>, options: JoinOptions) -> Result<(), JoinError> {
+        let update = self.update_identity(|identity| {
+            let Some(pending) = &mut identity.pending_join else {
                 return;
             };
-            pending.named.retain(|named| *named != order.core);
-            pending.named.insert(0, order.core);
-            pending.named.truncate(MOST_NAMED);
-            if let Some(token) = &order.token {
-                pending.token = Some(secret(token));
+            pending
+                .seed_addresses
+                .retain(|address| *address != options.core);
+            pending.seed_addresses.insert(0, options.core);
+            pending.seed_addresses.truncate(MAX_SEED_ADDRESSES);
+            if let Some(token) = &options.token {
+                pending.token = Some(token_to_secret(token));
             }
-            pending.may_wipe |= order.may_wipe;
+            pending.may_wipe |= options.may_wipe;
         });
-        changed
+        update
             .await
             .map_err(|error| JoinError::Node(error.to_string()))?;
-        self.work
-            .send_replace(Some(MembershipOperation::at(OperationStep::Asking)));
-        self.more.notify_one();
+        self.operation.send_replace(Some(MembershipOperation::new(
+            OperationStep::RequestingAdmission,
+        )));
+        self.join_updated.notify_one();
         Ok(())
     }
 
     async fn begin_attempt(&self, node: NodeId) -> Option<PendingJoin> {
-        // So that nothing is said of a join that is given up in this moment.
-        let _changing = self.changing.lock().await;
-        let pending = self.pending(node)?;
-        self.work.send_modify(|work| {
-            let obstacle = work.take().and_then(|work| work.obstacle);
-            *work = Some(MembershipOperation {
-                obstacle,
-                ..MembershipOperation::at(OperationStep::Asking)
+        // The lock prevents publishing progress for a join that is being cancelled.
+        let _membership_guard = self.membership_lock.lock().await;
+        let pending = self.pending_join(node)?;
+        self.operation.send_modify(|operation| {
+            let last_error = operation.take().and_then(|operation| operation.last_error);
+            *operation = Some(MembershipOperation {
+                last_error,
+                ..MembershipOperation::new(OperationStep::RequestingAdmission)
             });
         });
         Some(pending)
@@ -262,179 +272,215 @@ impl Inner {
     async fn try_join(
         self: &Arc<Self>,
         pending: &PendingJoin,
-        turn: usize,
+        attempt: usize,
     ) -> Result<(), JoinError> {
         let node = pending.node;
         let membership = tokio::select! {
             biased;
             () = self.stopping() => return Err(JoinError::Stopping),
-            membership = self.ask(pending, turn) => membership?,
+            membership = self.request_admission(pending, attempt) => membership?,
         };
-        self.world.surroundings.reach(FaultPoint::JoinAdmitted);
-        let _changing = self.changing.lock().await;
-        let pending = self.pending(node).ok_or(JoinError::GivenUp)?;
-        // While the answer was on its way somebody may have used this node.
-        self.check_alone(pending.may_wipe)?;
-        self.work
-            .send_replace(Some(MembershipOperation::at(OperationStep::Switching)));
-        self.end_life().await;
+        self.context.platform.fault_point(FaultPoint::JoinAdmitted);
+        let _membership_guard = self.membership_lock.lock().await;
+        let pending = self.pending_join(node).ok_or(JoinError::Cancelled)?;
+        // This node may have gained data or members while the request was in flight.
+        self.check_can_abandon_cluster(pending.may_wipe)?;
+        self.operation.send_replace(Some(MembershipOperation::new(
+            OperationStep::SwitchingCluster,
+        )));
+        self.stop_incarnation().await;
         if *self.is_stopping.borrow() {
             return Err(JoinError::Stopping);
         }
-        if let Err(error) = self.switch(membership).await {
-            // Half of a switch is not undone: the node goes on with it at its start.
-            self.fail(format!("the change to another cluster broke off: {error}"));
+        if let Err(error) = self.switch_identity(membership).await {
+            // A partial switch is not rolled back: the node resumes it after a restart.
+            self.fail(format!("failed to switch to the new cluster: {error}"));
             return Err(JoinError::Stopping);
         }
         Ok(())
     }
 
-    async fn ask(
+    /// Requests admission from one core, chosen round-robin by `attempt`. The cluster's core list
+    /// is persisted first, so that the join can continue through any of them.
+    async fn request_admission(
         self: &Arc<Self>,
         pending: &PendingJoin,
-        turn: usize,
+        attempt: usize,
     ) -> Result<Membership, JoinError> {
-        let settings = &self.world.settings;
-        let mut named = pending.named.clone();
-        // Whom it was told to ask may have moved. A token is for that cluster alone.
-        if let Some(lookout) = settings.beginning.lookout()
+        let settings = &self.context.settings;
+        let mut seed_addresses = pending.seed_addresses.clone();
+        // The given cores may have moved, so also try discovered addresses. Not with a token, which
+        // is valid for one particular cluster only.
+        if let Some(discovery) = settings.bootstrap_mode.discovery()
             && pending.token.is_none()
         {
-            let found = lookout.places().borrow().clone();
-            let found = found.into_iter().flatten().take(MOST_NAMED);
-            named.extend(found.filter(|place| !pending.named.contains(place)));
+            let discovered = discovery.addresses().borrow().clone();
+            let discovered = discovered.into_iter().flatten().take(MAX_SEED_ADDRESSES);
+            seed_addresses
+                .extend(discovered.filter(|address| !pending.seed_addresses.contains(address)));
         }
-        let mut places = places(&named, &pending.cores, &settings.transport.dial);
-        let place = places.swap_remove(turn % places.len());
-        let (token, candidate) = (token(pending)?, candidate(settings, pending)?);
+        let mut targets = join_targets(
+            &seed_addresses,
+            &pending.cores,
+            &settings.transport.dial_overrides,
+        );
+        let target = targets.swap_remove(attempt % targets.len());
+        let (token, candidate) = (parse_token(pending)?, build_candidate(settings, pending)?);
         let applicant = Applicant {
             environment: &settings.environment,
             transport: &settings.transport,
             cookie: settings.cookie.as_ref(),
-            pki: settings.pki.as_ref(),
+            external_credentials: settings.pki.as_ref(),
             token: token.as_ref(),
             candidate: &candidate,
             key: &pending.key,
-            own: self.identity().membership().map(|it| it.node),
-            cluster: pending.cluster,
-            now: self.world.clock.now(),
+            own_id: self
+                .identity()
+                .membership()
+                .map(|membership| membership.node),
+            expected_cluster: pending.cluster,
+            now: self.context.clock.now(),
         };
-        let socket = self.world.surroundings.bind_for_visit();
-        let socket = socket.map_err(|error| AdmissionError::Visit {
-            core: place.name.clone(),
+        let socket = self.context.platform.bind_for_join();
+        let socket = socket.map_err(|error| AdmissionError::Connection {
+            core: target.name.clone(),
             error: JoinConnectionError::Endpoint(error.to_string()),
         })?;
-        let asking = AdmissionClient::begin(applicant, place, socket).await?;
-        let known = asking.cores().await?;
+        let client = AdmissionClient::connect(applicant, target, socket).await?;
+        let known_cores = client.list_cores().await?;
         if !pending.may_be_admitted() {
-            self.check_alone(pending.may_wipe)?;
+            self.check_can_abandon_cluster(pending.may_wipe)?;
         }
         let node = pending.node;
-        let kept = self.change(|identity| {
-            let pending = identity.joining.as_mut().filter(|it| it.node == node);
+        let update = self.update_identity(|identity| {
+            let pending = identity
+                .pending_join
+                .as_mut()
+                .filter(|pending| pending.node == node);
             if let Some(pending) = pending {
-                pending.cluster = Some(known.cluster);
-                pending.cores = known.cores;
+                pending.cluster = Some(known_cores.cluster);
+                pending.cores = known_cores.cores;
             }
         });
-        kept.await
+        update
+            .await
             .map_err(|error| JoinError::Node(error.to_string()))?;
-        if self.pending(node).is_none() {
-            return Err(JoinError::GivenUp);
+        if self.pending_join(node).is_none() {
+            return Err(JoinError::Cancelled);
         }
-        self.membership(asking.admit().await?, pending.node)
+        self.build_membership(client.request_admission().await?, pending.node)
     }
 
-    fn membership(&self, admission: AdmissionGrant, node: NodeId) -> Result<Membership, JoinError> {
-        let Some(election_slot) = admission.election_slot else {
-            return Err(JoinError::Node(String::from("a core has no election slot")));
+    fn build_membership(
+        &self,
+        grant: AdmissionGrant,
+        node: NodeId,
+    ) -> Result<Membership, JoinError> {
+        let Some(election_slot) = grant.election_slot else {
+            return Err(JoinError::Node(String::from(
+                "the cluster assigned no election slot",
+            )));
         };
-        let settings = &self.world.settings;
+        let settings = &self.context.settings;
         Ok(Membership {
-            cluster: admission.cluster,
-            cluster_name: admission.cluster_name,
+            cluster: grant.cluster,
+            cluster_name: grant.cluster_name,
             configured_name: settings.cluster_name.clone(),
             node,
             roles: settings.roles,
             election_slot,
             stage: MemberStage::Joining,
-            credentials: admission.credentials,
-            peers: admission.peers,
+            credentials: grant.credentials,
+            peers: grant.peers,
         })
     }
 
-    /// The commit of it all: the identity changes in one write.
-    async fn switch(self: &Arc<Self>, membership: Membership) -> Result<(), NodeError> {
-        self.world.make_store(membership.node).await?;
-        self.world.surroundings.reach(FaultPoint::JoinStoreMade);
-        self.change(|identity| {
-            identity.joining = None;
-            identity.standing = MembershipState::In(membership);
+    /// Takes on the new identity and restarts as a member. The single identity write is the commit
+    /// point of the join.
+    async fn switch_identity(self: &Arc<Self>, membership: Membership) -> Result<(), NodeError> {
+        self.context.create_store(membership.node).await?;
+        self.context.platform.fault_point(FaultPoint::JoinStoreMade);
+        self.update_identity(|identity| {
+            identity.pending_join = None;
+            identity.state = MembershipState::InCluster(membership);
         })
         .await?;
-        self.world.surroundings.reach(FaultPoint::JoinSwitched);
-        self.world.discard_stores(&self.identity()).await?;
-        self.live().await?;
+        self.context.platform.fault_point(FaultPoint::JoinSwitched);
+        self.context.discard_stores(&self.identity()).await?;
+        self.start_incarnation().await?;
         Ok(())
     }
 
-    /// This node stays what it was; false when another order came meanwhile.
-    async fn conclude(self: &Arc<Self>, asked: &PendingJoin, error: JoinError) -> bool {
-        let _changing = self.changing.lock().await;
-        let pending = self.pending(asked.node);
-        if pending.is_some_and(|pending| !pending.asks_like(asked)) {
+    /// Ends the join with `error`; the node keeps its old identity. Returns `false`, without ending
+    /// it, if the operator has changed the options since `attempted`.
+    async fn fail_join(self: &Arc<Self>, attempted: &PendingJoin, error: JoinError) -> bool {
+        let _membership_guard = self.membership_lock.lock().await;
+        let pending = self.pending_join(attempted.node);
+        if pending.is_some_and(|pending| !pending.has_same_options(attempted)) {
             return false;
         }
-        if let Err(disk) = self.set_joining(None).await {
-            self.fail(disk.to_string());
+        if let Err(disk_error) = self.set_pending_join(None).await {
+            self.fail(disk_error.to_string());
         }
-        tracing::warn!(%error, "this node did not join");
-        self.tell_outcome(error);
+        tracing::warn!(%error, "failed to join cluster; giving up");
+        self.report_failure(error);
         true
     }
 
-    /// Said in the log once for each reason, not at each attempt.
-    fn tell_obstacle(&self, error: &JoinError) {
-        let obstacle = Some(error.to_string());
-        let is_news = self.work.send_if_modified(|work| {
-            let work = work.get_or_insert(MembershipOperation::at(OperationStep::Asking));
-            let is_news = work.obstacle != obstacle;
-            work.obstacle = obstacle;
-            is_news
+    /// Publishes `error` as the operation's last error. Logs it only if it differs from the
+    /// previous one.
+    fn report_retryable_error(&self, error: &JoinError) {
+        let last_error = Some(error.to_string());
+        let is_changed = self.operation.send_if_modified(|operation| {
+            let operation = operation
+                .get_or_insert(MembershipOperation::new(OperationStep::RequestingAdmission));
+            let is_changed = operation.last_error != last_error;
+            operation.last_error = last_error;
+            is_changed
         });
-        if is_news {
-            tracing::warn!(%error, "the join that was begun is not decided yet");
+        if is_changed {
+            tracing::warn!(%error, "join attempt failed; retrying");
         }
     }
 
-    fn tell_outcome(&self, error: JoinError) {
-        self.work.send_modify(|work| {
-            let work = work.get_or_insert(MembershipOperation::at(OperationStep::Asking));
-            work.outcome = Some(Err(error.into()));
+    fn report_failure(&self, error: JoinError) {
+        self.operation.send_modify(|operation| {
+            let operation = operation
+                .get_or_insert(MembershipOperation::new(OperationStep::RequestingAdmission));
+            operation.outcome = Some(Err(error.into()));
         });
     }
 
-    async fn set_joining(self: &Arc<Self>, joining: Option<PendingJoin>) -> Result<(), JoinError> {
-        let changed = self.change(|identity| identity.joining = joining);
-        let changed = changed.await;
-        changed.map_err(|error| JoinError::Node(error.to_string()))
+    async fn set_pending_join(
+        self: &Arc<Self>,
+        pending: Option<PendingJoin>,
+    ) -> Result<(), JoinError> {
+        let update = self.update_identity(|identity| identity.pending_join = pending);
+        let update = update.await;
+        update.map_err(|error| JoinError::Node(error.to_string()))
     }
 
-    /// Whether this node may give up what it is.
-    fn check_alone(&self, may_wipe: bool) -> Result<(), JoinError> {
-        let Some(life) = self.life() else {
+    /// Checks that this node can abandon its current cluster: it must be the only member, and hold
+    /// no user data unless `may_wipe` is set.
+    fn check_can_abandon_cluster(&self, may_wipe: bool) -> Result<(), JoinError> {
+        let Some(active) = self.active_member() else {
             return Ok(());
         };
-        life.core
+        active
+            .core
             .read_stale(|state| {
-                let others = state.view().members().count().saturating_sub(1);
-                if others > 0 {
+                let other_members = state.view().members().count().saturating_sub(1);
+                if other_members > 0 {
                     let cluster = state.view().cluster();
-                    let cluster = cluster.map_or_else(String::new, |it| it.name.to_string());
-                    return Err(JoinError::InCluster { cluster, others });
+                    let cluster =
+                        cluster.map_or_else(String::new, |cluster| cluster.name.to_string());
+                    return Err(JoinError::InCluster {
+                        cluster,
+                        other_members,
+                    });
                 }
-                match user_data(state) {
-                    Some(what) if !may_wipe => Err(JoinError::HasData { what }),
+                match describe_user_data(state) {
+                    Some(summary) if !may_wipe => Err(JoinError::HasData { summary }),
                     _ => Ok(()),
                 }
             })
@@ -442,22 +488,22 @@ impl Inner {
     }
 }
 
-/// What somebody put into the state of a cluster of one.
-fn user_data(state: &ClusterState) -> Option<String> {
+/// Summarises the user data that a join would discard, or returns `None` if there is none.
+fn describe_user_data(state: &ClusterState) -> Option<String> {
     let view = state.view();
-    let of_the_cluster = usize::from(LogLayout::of(view).is_some());
+    let internal_settings = usize::from(LogLayout::from_view(view).is_some());
     let counts = [
         (view.route_count(), "subscriptions"),
         (view.retained_count(), "retained messages"),
         (view.ban_count(), "bans"),
-        (view.setting_count() - of_the_cluster, "settings"),
+        (view.setting_count() - internal_settings, "settings"),
         (state.owner_count(), "clients"),
         (state.tokens().count(), "join tokens"),
     ];
-    let found: Vec<String> = counts
+    let descriptions: Vec<String> = counts
         .into_iter()
         .filter(|(count, _)| *count > 0)
-        .map(|(count, what)| format!("{what}: {count}"))
+        .map(|(count, label)| format!("{label}: {count}"))
         .collect();
-    (!found.is_empty()).then(|| found.join(", "))
+    (!descriptions.is_empty()).then(|| descriptions.join(", "))
 }

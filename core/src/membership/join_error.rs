@@ -1,75 +1,94 @@
-//! Why joins fail, and which failures end them.
+//! The errors of a core's attempt to join a cluster, and the retry policy for each.
+//!
+//! Once the node may have been admitted, only a definite refusal from that cluster ends the join;
+//! otherwise the cluster could be left with a member that never starts.
 
 use quorate_transport::admission::AdmissionError;
 
-/// Why a node did not join.
+/// Why a node failed to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
     #[error(
-        "this node is a replicant; replicants find their cores by discovery and are never joined by hand"
+        "this node is a replicant; replicants find their cores through discovery and cannot be \
+         joined manually"
     )]
     NotACore,
-    #[error("this node is joining or leaving a cluster already")]
+    #[error("this node is already joining or leaving a cluster")]
     Busy,
-    #[error("this node is in the cluster {cluster} with {others} other nodes; it must leave first")]
-    InCluster { cluster: String, others: usize },
-    #[error("this node has data of its own ({what}), which joining would remove")]
-    HasData { what: String },
+    #[error(
+        "this node is in cluster {cluster} with {other_members} other nodes; it must leave first"
+    )]
+    InCluster {
+        cluster: String,
+        other_members: usize,
+    },
+    #[error("this node has data of its own ({summary}), which joining would delete")]
+    HasData { summary: String },
     #[error(transparent)]
-    Asking(#[from] AdmissionError),
-    #[error("the join was given up")]
-    GivenUp,
-    #[error("the cluster has removed this node before it was through with joining")]
+    Admission(#[from] AdmissionError),
+    #[error("the join was cancelled")]
+    Cancelled,
+    #[error("the cluster removed this node before it finished joining")]
     Removed,
+    /// A local failure, such as a disk error.
     #[error("{0}")]
     Node(String),
-    #[error("this node is stopping; it goes on joining when it starts again")]
+    #[error("this node is stopping; it will resume joining after a restart")]
     Stopping,
 }
 
-/// How a join goes on after an attempt that did not succeed.
+/// What to do after a failed join attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetryDecision {
-    /// It is over, and this node is in no other cluster.
-    End,
-    AskAgain,
-    /// This node may be a member over there, and cannot go on by itself.
-    AwaitOrder,
+    /// End the join; the target cluster does not have this node as a member.
+    GiveUp,
+    Retry,
+    /// The node may have been admitted, but cannot continue without an operator.
+    WaitForOperator,
 }
 
 impl JoinError {
-    pub(crate) fn is_passing(&self) -> bool {
-        matches!(self, Self::Asking(error) if error.is_passing())
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Self::Admission(error) if error.is_transient())
     }
 
-    /// A node that may have been admitted takes nothing but a word of the cluster for
-    /// a refusal. One of another cluster has none to say, and may be there since the
-    /// cluster's own has moved or left.
-    pub(crate) fn sequel(&self, may_be_admitted: bool, is_hopeful: bool) -> RetryDecision {
-        let Self::Asking(error) = self else {
+    /// Decides how to continue after this error.
+    ///
+    /// If the node may have been admitted, only a definite refusal ends the join. An error such as
+    /// a wrong cookie is not definite: a node of another cluster may have taken over the address.
+    /// Such errors are also retried if `saw_transient_error`, that is, if an earlier attempt
+    /// reached a core that may admit the node later.
+    pub(crate) fn retry_decision(
+        &self,
+        may_be_admitted: bool,
+        saw_transient_error: bool,
+    ) -> RetryDecision {
+        let Self::Admission(error) = self else {
             return match may_be_admitted {
-                true => RetryDecision::AwaitOrder,
-                false => RetryDecision::End,
+                true => RetryDecision::WaitForOperator,
+                false => RetryDecision::GiveUp,
             };
         };
         match error {
-            _ if error.is_passing() => RetryDecision::AskAgain,
-            AdmissionError::Refused { refusal, .. } if !refusal.is_doubtful() => RetryDecision::End,
-            AdmissionError::Visit { .. }
-            | AdmissionError::TowardsReplicant { .. }
-            | AdmissionError::Itself { .. }
-            | AdmissionError::OtherPki { .. }
-            | AdmissionError::NoPki { .. }
-            | AdmissionError::Unanswered { .. }
-            | AdmissionError::Refused { .. }
-            | AdmissionError::NoCookieBack { .. }
-            | AdmissionError::Unusable { .. }
-                if may_be_admitted || is_hopeful =>
-            {
-                RetryDecision::AskAgain
+            _ if error.is_transient() => RetryDecision::Retry,
+            AdmissionError::Refused { refusal, .. } if !refusal.is_inconclusive() => {
+                RetryDecision::GiveUp
             }
-            _ if may_be_admitted => RetryDecision::AwaitOrder,
-            _ => RetryDecision::End,
+            AdmissionError::Connection { .. }
+            | AdmissionError::NotACore { .. }
+            | AdmissionError::SelfConnection { .. }
+            | AdmissionError::UntrustedCertificate { .. }
+            | AdmissionError::ExternalCertificateRequired { .. }
+            | AdmissionError::NoResponse { .. }
+            | AdmissionError::Refused { .. }
+            | AdmissionError::InvalidCookieProof { .. }
+            | AdmissionError::InvalidResponse { .. }
+                if may_be_admitted || saw_transient_error =>
+            {
+                RetryDecision::Retry
+            }
+            _ if may_be_admitted => RetryDecision::WaitForOperator,
+            _ => RetryDecision::GiveUp,
         }
     }
 }
@@ -83,115 +102,133 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_clusters_word_ends_a_join_that_may_have_succeeded() {
+    fn only_definite_refusal_ends_a_possibly_admitted_join() {
         let core = || String::from("core1:4370");
         let refused = |refusal| AdmissionError::Refused {
             core: core(),
             refusal,
         };
-        let undecided = refused(AdmissionRefusal::Undecided {
+        let transient = refused(AdmissionRefusal::Unavailable {
             detail: String::new(),
         });
         let detail = String::new;
-        let error = || JoinConnectionError::Closed(String::new());
-        // Before anything was asked, and after.
-        for (error, before, after) in [
-            (undecided, RetryDecision::AskAgain, RetryDecision::AskAgain),
+        let connection_error = || JoinConnectionError::Closed(String::new());
+        // Each case: the error, then the decision before and after the node may have been admitted.
+        for (error, before_admission, after_admission) in [
+            (transient, RetryDecision::Retry, RetryDecision::Retry),
             (
-                refused(AdmissionRefusal::WrongProof),
-                RetryDecision::End,
-                RetryDecision::End,
+                refused(AdmissionRefusal::InvalidProof),
+                RetryDecision::GiveUp,
+                RetryDecision::GiveUp,
             ),
             (
                 refused(AdmissionRefusal::Token(TokenRefusal::Unknown)),
-                RetryDecision::End,
-                RetryDecision::End,
+                RetryDecision::GiveUp,
+                RetryDecision::GiveUp,
             ),
             (
                 refused(AdmissionRefusal::WrongCookie),
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
-                refused(AdmissionRefusal::Distrusted { why: detail() }),
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                refused(AdmissionRefusal::UntrustedCertificate { reason: detail() }),
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
                 refused(AdmissionRefusal::Protocol(NoCommonProtocol {
                     ours: PROTOCOLS,
                     theirs: PROTOCOLS,
                 })),
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
-                AdmissionError::Visit {
+                AdmissionError::Connection {
                     core: core(),
-                    error: error(),
+                    error: connection_error(),
                 },
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
-                AdmissionError::Unanswered {
+                AdmissionError::NoResponse {
                     core: core(),
-                    error: error(),
+                    error: connection_error(),
                 },
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
-                AdmissionError::Unusable {
+                AdmissionError::InvalidResponse {
                     core: core(),
                     detail: detail(),
                 },
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
-                AdmissionError::TowardsReplicant { core: core() },
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                AdmissionError::NotACore { core: core() },
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
-                AdmissionError::Itself { core: core() },
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                AdmissionError::SelfConnection { core: core() },
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
-                AdmissionError::NoPki { core: core() },
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                AdmissionError::ExternalCertificateRequired { core: core() },
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
-                refused(AdmissionRefusal::InNoCluster),
-                RetryDecision::End,
-                RetryDecision::AskAgain,
+                refused(AdmissionRefusal::NotInCluster),
+                RetryDecision::GiveUp,
+                RetryDecision::Retry,
             ),
             (
                 AdmissionError::NoProof,
-                RetryDecision::End,
-                RetryDecision::AwaitOrder,
+                RetryDecision::GiveUp,
+                RetryDecision::WaitForOperator,
             ),
         ] {
             let error = JoinError::from(error);
-            assert_eq!(error.sequel(false, false), before, "{error}");
-            assert_eq!(error.sequel(true, false), after, "{error}");
-            // A core that decides later is as good as one that may have decided, as
-            // long as nothing speaks against it here.
-            let hopeful = match after {
-                RetryDecision::AwaitOrder => before,
-                asks => asks,
+            assert_eq!(
+                error.retry_decision(false, false),
+                before_admission,
+                "{error}"
+            );
+            assert_eq!(
+                error.retry_decision(true, false),
+                after_admission,
+                "{error}"
+            );
+            // An earlier transient error causes the same retries as a possible admission, but never
+            // a wait for the operator.
+            let after_transient_error = match after_admission {
+                RetryDecision::WaitForOperator => before_admission,
+                decision => decision,
             };
-            assert_eq!(error.sequel(false, true), hopeful, "{error}");
+            assert_eq!(
+                error.retry_decision(false, true),
+                after_transient_error,
+                "{error}"
+            );
         }
         let has_data = JoinError::HasData {
-            what: String::new(),
+            summary: String::new(),
         };
-        for is_hopeful in [false, true] {
-            assert_eq!(has_data.sequel(false, is_hopeful), RetryDecision::End);
-            assert_eq!(has_data.sequel(true, is_hopeful), RetryDecision::AwaitOrder);
+        for saw_transient_error in [false, true] {
+            assert_eq!(
+                has_data.retry_decision(false, saw_transient_error),
+                RetryDecision::GiveUp
+            );
+            assert_eq!(
+                has_data.retry_decision(true, saw_transient_error),
+                RetryDecision::WaitForOperator
+            );
         }
     }
 }

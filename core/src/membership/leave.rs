@@ -1,8 +1,7 @@
-//! The leaver's side of leaving a cluster, and what any member can ask of the
-//! leader.
+//! The leaving core's side of leaving a cluster, and the client side of `force-leave`.
 //!
-//! A core that leaves takes part until the others have taken it out: a group of
-//! two cannot become a group of one without it.
+//! A leaving core keeps taking part in Raft until the others have removed it: a group of two cannot
+//! shrink to one without its vote.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,137 +20,140 @@ use crate::membership::join_error::JoinError;
 use crate::membership::operation::{MembershipOperation, OperationError, OperationStep};
 use crate::metrics::Role;
 use crate::node::active_member::ActiveMember;
-use crate::node::core_node::{CoreNode, Inner};
+use crate::node::core_node::{CoreNode, NodeInner};
 use crate::node::identity::MemberStage;
 use crate::node::incarnation::IncarnationStatus;
 use crate::node::platform::FaultPoint;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(200);
-const HANDOVER: Duration = Duration::from_secs(4);
-const TURN_BACK_CALL: Duration = Duration::from_secs(4);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
+const ABORT_JOIN_CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Why a node did not leave, or was not made to.
+/// Why a leave or forced leave failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LeaveError {
-    #[error("this node is in no cluster")]
+    #[error("this node is not in a cluster")]
     NotInCluster,
-    #[error("this node is joining or leaving a cluster already")]
+    #[error("this node is already joining or leaving a cluster")]
     Busy,
     #[error("{0}")]
     NotAllowed(String),
     #[error("there is no node {0} in the cluster")]
     UnknownNode(NodeName),
-    #[error("the cluster cannot decide now: {0}")]
-    Undecided(String),
-    /// Whoever leads goes on with it.
+    #[error("the cluster cannot commit the change right now: {0}")]
+    Unavailable(String),
+    /// The removal is committed but timed out here. The leader will complete it.
     #[error(
-        "it is to be removed, and that is not through yet: others may have to get its messages first"
+        "the node's removal is still in progress; other cores may have to replicate its messages \
+         first"
     )]
-    NotThrough,
+    StillInProgress,
+    /// A local failure, such as a disk error.
     #[error("{0}")]
     Node(String),
 }
 
 impl CoreNode {
-    /// Begins to leave, if the cluster allows it; [`CoreNode::watch_work`] tells
-    /// how it goes on.
+    /// Starts leaving the cluster, or cancels a pending join. [`CoreNode::watch_operation`] reports
+    /// progress.
     pub async fn leave(&self) -> Result<(), LeaveError> {
         let node = self.clone();
-        let begun = self
+        let result = self
             .inner
-            .to_its_end(async move { node.begin_to_leave().await });
+            .run_to_completion(async move { node.start_leave().await });
         let stopping = || LeaveError::Node(String::from("this node is stopping"));
-        begun.await.unwrap_or_else(|| Err(stopping()))
+        result.await.unwrap_or_else(|| Err(stopping()))
     }
 
-    async fn begin_to_leave(&self) -> Result<(), LeaveError> {
+    async fn start_leave(&self) -> Result<(), LeaveError> {
         let inner = Arc::clone(&self.inner);
         let identity = inner.identity();
-        if identity.joining.is_some() {
-            let given_up = self.give_up_joining().await;
-            return given_up.map_err(|error| match error {
+        if identity.pending_join.is_some() {
+            let result = self.cancel_join().await;
+            return result.map_err(|error| match error {
                 JoinError::Busy => LeaveError::Busy,
                 other => LeaveError::Node(other.to_string()),
             });
         }
-        let life = inner.life().ok_or(LeaveError::NotInCluster)?;
-        let stage = identity.membership().map(|it| &it.stage);
-        let is_arriving = match stage {
+        let active = inner.active_member().ok_or(LeaveError::NotInCluster)?;
+        let stage = identity.membership().map(|membership| &membership.stage);
+        let awaits_promotion = match stage {
             Some(MemberStage::Member) => false,
             Some(MemberStage::Joining) => true,
             Some(MemberStage::Forming(_)) | None => return Err(LeaveError::Busy),
         };
-        if !is_arriving {
+        if !awaits_promotion {
             self.check_quorum().await?;
         }
-        let is_begun = inner.work.send_if_modified(|work| {
-            let leaves = work
-                .as_ref()
-                .is_some_and(|work| work.outcome.is_none() && !work.step.is_joining());
-            if !leaves {
-                let step = if is_arriving {
+        let is_started = inner.operation.send_if_modified(|operation| {
+            let is_already_leaving = operation.as_ref().is_some_and(|operation| {
+                operation.outcome.is_none() && !operation.step.is_joining()
+            });
+            if !is_already_leaving {
+                let step = if awaits_promotion {
                     OperationStep::Leaving
                 } else {
-                    OperationStep::HandingOver
+                    OperationStep::TransferringLeadership
                 };
-                *work = Some(MembershipOperation::at(step));
+                *operation = Some(MembershipOperation::new(step));
             }
-            !leaves
+            !is_already_leaving
         });
-        if !is_begun {
+        if !is_started {
             return Err(LeaveError::Busy);
         }
-        let leaver = Arc::clone(&inner);
+        let task_inner = Arc::clone(&inner);
         inner.spawn(async move {
-            let leaving = async {
-                if is_arriving {
-                    leaver.turn_back(&life).await
+            let leave = async {
+                if awaits_promotion {
+                    task_inner.abort_join(&active).await
                 } else {
-                    leaver.take_leave(&life).await
+                    task_inner.leave_as_member(&active).await
                 }
             };
             let outcome = tokio::select! {
                 biased;
-                () = leaver.stopping() => return,
-                outcome = leaving => outcome.map_err(OperationError::from),
+                () = task_inner.stopping() => return,
+                outcome = leave => outcome.map_err(OperationError::from),
             };
-            leaver.work.send_modify(|work| {
-                let work = work.get_or_insert(MembershipOperation::at(OperationStep::Leaving));
-                work.outcome = Some(outcome);
+            task_inner.operation.send_modify(|operation| {
+                let operation =
+                    operation.get_or_insert(MembershipOperation::new(OperationStep::Leaving));
+                operation.outcome = Some(outcome);
             });
         });
         Ok(())
     }
 
-    /// Has a node that is gone removed by the others.
+    /// Asks the leader to remove an unreachable node, and waits until it is removed.
     pub async fn force_leave(&self, name: NodeName) -> Result<(), LeaveError> {
-        let life = self.inner.life().ok_or(LeaveError::NotInCluster)?;
+        let active = self.inner.active_member().ok_or(LeaveError::NotInCluster)?;
         self.check_quorum().await?;
-        let until = Instant::now() + life.core.config().timing.leave_timeout;
-        let removed = find(&life, &name);
+        let deadline = Instant::now() + active.core.config().timing.leave_timeout;
+        let target = find_member_id(&active, &name);
         let request = ControlRequest::ForceLeave { name: name.clone() };
-        ask_leader(&life, &request, until).await?;
-        // Decided; what follows is the leader's to do, and shows soon.
-        while let Some(node) = removed {
-            let is_gone = life
+        call_leader(&active, &request, deadline).await?;
+        // The removal is committed. Wait for the leader to complete it.
+        while let Some(node) = target {
+            let is_removed = active
                 .core
                 .read_stale(|state| state.view().member(node).is_none())
                 .value;
-            if is_gone {
+            if is_removed {
                 break;
             }
-            if Instant::now() >= until {
-                return Err(LeaveError::NotThrough);
+            if Instant::now() >= deadline {
+                return Err(LeaveError::StillInProgress);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
 }
 
 impl CoreNode {
-    /// Says at once, with the numbers, what would only be found out by waiting.
+    /// Fails fast, with the voter counts, if there is no quorum, instead of waiting for a timeout.
     async fn check_quorum(&self) -> Result<(), LeaveError> {
         let status = self.status().await.ok_or(LeaveError::NotInCluster)?;
         let (alive, needed) = (status.voters_alive(), status.voters_needed());
@@ -164,209 +166,239 @@ impl CoreNode {
             voters,
             needed,
         };
-        Err(LeaveError::Undecided(refusal.to_string()))
+        Err(LeaveError::Unavailable(refusal.to_string()))
     }
 }
 
-fn find(life: &ActiveMember, name: &NodeName) -> Option<NodeId> {
-    let found = life.core.read_stale(|state| {
+fn find_member_id(active: &ActiveMember, name: &NodeName) -> Option<NodeId> {
+    let read = active.core.read_stale(|state| {
         let mut members = state.view().members();
         members
             .find(|member| member.name == *name)
             .map(|member| member.id)
     });
-    found.value
+    read.value
 }
 
-impl Inner {
-    async fn take_leave(self: &Arc<Self>, life: &Arc<ActiveMember>) -> Result<String, LeaveError> {
-        let node = life.node;
-        let until = Instant::now() + life.core.config().timing.leave_timeout;
-        let mut is_granted = false;
+impl NodeInner {
+    /// Leaves as a full member, transferring leadership first if necessary. Returns a message for
+    /// the operator.
+    async fn leave_as_member(
+        self: &Arc<Self>,
+        active: &Arc<ActiveMember>,
+    ) -> Result<String, LeaveError> {
+        let node = active.node;
+        let deadline = Instant::now() + active.core.config().timing.leave_timeout;
+        let mut is_accepted = false;
         loop {
             let request = ControlRequest::Leave { node };
-            let answer = match ask_leader(life, &request, until).await {
-                Err(LeaveError::Undecided(_)) if is_granted => return Err(LeaveError::NotThrough),
-                answer => answer?,
-            };
-            match answer {
-                ControlResponse::YouLead if Instant::now() >= until => {
-                    let reason = "no other core took the lead over in time";
-                    return Err(LeaveError::Undecided(reason.to_owned()));
+            let response = match call_leader(active, &request, deadline).await {
+                Err(LeaveError::Unavailable(_)) if is_accepted => {
+                    return Err(LeaveError::StillInProgress);
                 }
-                ControlResponse::YouLead => hand_over(life).await,
-                ControlResponse::Gone => break,
+                response => response?,
+            };
+            match response {
+                ControlResponse::MustTransferLeader if Instant::now() >= deadline => {
+                    let reason = "timed out transferring leadership to another core";
+                    return Err(LeaveError::Unavailable(reason.to_owned()));
+                }
+                ControlResponse::MustTransferLeader => transfer_leadership(active).await,
+                ControlResponse::Removed => break,
                 _ => {
-                    is_granted = true;
-                    self.work
-                        .send_replace(Some(MembershipOperation::at(OperationStep::Leaving)));
-                    if self.removed_in(life, until).await {
+                    is_accepted = true;
+                    self.operation
+                        .send_replace(Some(MembershipOperation::new(OperationStep::Leaving)));
+                    if self.wait_for_removal(active, deadline).await {
                         break;
                     }
-                    if Instant::now() >= until {
-                        return Err(LeaveError::NotThrough);
+                    if Instant::now() >= deadline {
+                        return Err(LeaveError::StillInProgress);
                     }
                 }
             }
-            self.world.surroundings.reach(FaultPoint::LeaveHandedOver);
+            self.context
+                .platform
+                .fault_point(FaultPoint::LeaveHandedOver);
         }
-        self.world.surroundings.reach(FaultPoint::LeaveRemoved);
-        self.retire(life).await;
+        self.context.platform.fault_point(FaultPoint::LeaveRemoved);
+        self.handle_removal(active).await;
         Ok(String::from("left the cluster"))
     }
 
-    /// Leaves a cluster that this node has been admitted to and has not arrived in. It
-    /// knows no leader, and there may be nobody left to ask: then it goes by itself,
-    /// as a machine that is lost does.
-    async fn turn_back(self: &Arc<Self>, life: &Arc<ActiveMember>) -> Result<String, LeaveError> {
-        let until = Instant::now() + life.core.config().timing.join_abort_timeout;
-        let mut was_answered = false;
+    /// Leaves a cluster that has admitted this node but has not finished promoting it.
+    ///
+    /// The node may know no leader, so it asks every core. If none responds and it is not a voter,
+    /// it leaves unilaterally, which the cluster sees as a failed machine.
+    async fn abort_join(
+        self: &Arc<Self>,
+        active: &Arc<ActiveMember>,
+    ) -> Result<String, LeaveError> {
+        let deadline = Instant::now() + active.core.config().timing.join_abort_timeout;
+        let mut got_response = false;
         loop {
-            let answers = self.ask_out(life).await;
-            was_answered |= !answers.is_empty();
-            let is_removed = *life.outlook.borrow() == IncarnationStatus::Removed;
-            if is_removed || answers.contains(&ControlResponse::Gone) {
+            let responses = self.broadcast_leave(active).await;
+            got_response |= !responses.is_empty();
+            let is_removed = *active.status.borrow() == IncarnationStatus::Removed;
+            if is_removed || responses.contains(&ControlResponse::Removed) {
                 break;
             }
-            if answers.contains(&ControlResponse::Leaving) && self.removed_in(life, until).await {
+            if responses.contains(&ControlResponse::Leaving)
+                && self.wait_for_removal(active, deadline).await
+            {
                 break;
             }
-            for answer in &answers {
-                if let ControlResponse::Refused(ControlRefusal::NotAllowed { detail }) = answer {
+            for response in &responses {
+                if let ControlResponse::Refused(ControlRefusal::NotAllowed { detail }) = response {
                     return Err(LeaveError::NotAllowed(detail.clone()));
                 }
             }
-            if Instant::now() < until {
-                tokio::time::sleep(PAUSE).await;
+            if Instant::now() < deadline {
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
-            let undecided = |reason: &str| Err(LeaveError::Undecided(reason.to_owned()));
-            if was_answered {
-                return undecided("its cores answer and have not let this node go yet");
+            let unavailable = |reason: &str| Err(LeaveError::Unavailable(reason.to_owned()));
+            if got_response {
+                return unavailable("its cores are reachable but have not removed this node yet");
             }
-            if life.core.metrics().voters.contains(&life.node) {
-                return undecided("this node has a vote already, and no other core answers");
+            if active.core.metrics().voters.contains(&active.node) {
+                return unavailable("this node is already a voter and no other core is reachable");
             }
-            self.retire(life).await;
-            let name = &self.world.settings.name;
+            self.handle_removal(active).await;
+            let name = &self.context.settings.name;
             return Ok(format!(
-                "gave up joining: no core of the cluster answers; if it is still there, \
-                 run there: quorate cluster force-leave {name}"
+                "join cancelled: no core of the cluster is reachable; if the cluster still exists, \
+                 run on one of its cores: quorate cluster force-leave {name}"
             ));
         }
-        self.retire(life).await;
+        self.handle_removal(active).await;
         Ok(String::from("left the cluster"))
     }
 
-    /// Asks every core that this node knows to let it go; what those say that answer.
-    async fn ask_out(&self, life: &ActiveMember) -> Vec<ControlResponse> {
-        let node = life.node;
+    /// Sends a leave request to every known core and returns the responses that arrive.
+    async fn broadcast_leave(&self, active: &ActiveMember) -> Vec<ControlResponse> {
+        let node = active.node;
         let identity = self.identity();
-        let kept = identity.membership().map(|it| it.peers.clone());
-        let seen = life.core.read_stale(|state| admission::peers(state, node));
-        let cores = kept.into_iter().flatten().chain(seen.value);
+        let stored_peers = identity
+            .membership()
+            .map(|membership| membership.peers.clone());
+        let current_peers = active
+            .core
+            .read_stale(|state| admission::core_peers(state, node));
+        let cores = stored_peers
+            .into_iter()
+            .flatten()
+            .chain(current_peers.value);
         let cores: BTreeSet<NodeId> = cores.map(|core| core.node).collect();
         let request = ControlRequest::Leave { node };
         let request = &request;
-        let asked = cores.into_iter().map(|core| async move {
-            let answer = control::ask(&life.transport, core, request, TURN_BACK_CALL).await;
-            answer.ok()
+        let calls = cores.into_iter().map(|core| async move {
+            let response =
+                control::call(&active.transport, core, request, ABORT_JOIN_CALL_TIMEOUT).await;
+            response.ok()
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Waits a while for the removal to show here.
-    async fn removed_in(&self, life: &Arc<ActiveMember>, until: Instant) -> bool {
-        let mut outlook = life.outlook.clone();
-        let pause = (Instant::now() + 5 * PAUSE).min(until.max(Instant::now() + PAUSE));
-        let removed = outlook.wait_for(|outlook| *outlook == IncarnationStatus::Removed);
-        matches!(tokio::time::timeout_at(pause, removed).await, Ok(Ok(_)))
+    /// Waits for up to a second, or until about `deadline`, and returns whether this node was
+    /// removed.
+    async fn wait_for_removal(&self, active: &Arc<ActiveMember>, deadline: Instant) -> bool {
+        let mut status = active.status.clone();
+        let wait_until =
+            (Instant::now() + 5 * RETRY_DELAY).min(deadline.max(Instant::now() + RETRY_DELAY));
+        let removal = status.wait_for(|status| *status == IncarnationStatus::Removed);
+        matches!(
+            tokio::time::timeout_at(wait_until, removal).await,
+            Ok(Ok(_))
+        )
     }
 }
 
-/// Has another core take the lead, the one that waits least for its elections.
-async fn hand_over(life: &Arc<ActiveMember>) {
-    let _yielding = life.core.yield_lead();
-    let metrics = life.core.metrics();
-    let mut others: Vec<(u32, NodeId)> = life
+/// Transfers leadership to another voter, trying those with the shortest election timeout first.
+async fn transfer_leadership(active: &Arc<ActiveMember>) {
+    let _yield_guard = active.core.yield_leadership();
+    let metrics = active.core.metrics();
+    let mut successors: Vec<(u32, NodeId)> = active
         .core
         .read_stale(|state| {
-            let voters = metrics.voters.iter().filter(|voter| **voter != life.node);
+            let voters = metrics.voters.iter().filter(|voter| **voter != active.node);
             voters
                 .filter_map(|voter| Some((state.view().member(*voter)?.election_slot?, *voter)))
                 .collect()
         })
         .value;
-    others.sort_unstable();
-    for (_, successor) in others {
-        let request = ControlRequest::TakeOver;
-        let answer = control::ask(
-            &life.transport,
+    successors.sort_unstable();
+    for (_, successor) in successors {
+        let request = ControlRequest::TransferLeader;
+        let response = control::call(
+            &active.transport,
             successor,
             &request,
             control::REPORT_TIMEOUT,
         );
-        if answer.await != Ok(ControlResponse::TakingOver) {
+        if response.await != Ok(ControlResponse::TransferAccepted) {
             continue;
         }
-        let until = Instant::now() + HANDOVER;
-        while Instant::now() < until {
-            let now = life.core.metrics();
-            if now.role != Role::Leader && now.leader.is_some_and(|leader| leader != life.node) {
+        let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
+        while Instant::now() < deadline {
+            let current = active.core.metrics();
+            if current.role != Role::Leader
+                && current.leader.is_some_and(|leader| leader != active.node)
+            {
                 return;
             }
-            tokio::time::sleep(PAUSE / 4).await;
+            tokio::time::sleep(RETRY_DELAY / 4).await;
         }
     }
 }
 
-/// Asks whoever leads, until somebody decides or time is up.
-pub(crate) async fn ask_leader(
-    life: &Arc<ActiveMember>,
+/// Sends `request` to the current leader, retrying transient failures until `deadline`.
+pub(crate) async fn call_leader(
+    active: &Arc<ActiveMember>,
     request: &ControlRequest,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<ControlResponse, LeaveError> {
     loop {
-        let leader = life.core.metrics().leader;
-        let answer = match leader {
-            Some(leader) if leader == life.node => {
-                life.control.serve(leader, request.clone()).await
+        let leader = active.core.metrics().leader;
+        let response = match leader {
+            Some(leader) if leader == active.node => {
+                active.control.serve(leader, request.clone()).await
             }
             Some(leader) => {
-                let mut outlook = life.outlook.clone();
-                let asked = tokio::select! {
+                let mut status = active.status.clone();
+                let result = tokio::select! {
                     biased;
-                    // Whoever is removed gets no answer any more.
-                    _ = outlook.wait_for(|outlook| *outlook == IncarnationStatus::Removed) => {
-                        return Ok(ControlResponse::Gone);
+                    // A removed node gets no more responses, so stop waiting.
+                    _ = status.wait_for(|status| *status == IncarnationStatus::Removed) => {
+                        return Ok(ControlResponse::Removed);
                     }
-                    asked = control::ask(&life.transport, leader, request, CALL_TIMEOUT) => asked,
+                    result = control::call(&active.transport, leader, request, CALL_TIMEOUT) => result,
                 };
-                match asked {
+                match result {
                     Ok(ControlResponse::Refused(refusal)) => Err(refusal),
-                    Ok(answer) => Ok(answer),
-                    Err(detail) => Err(ControlRefusal::Undecided { detail }),
+                    Ok(response) => Ok(response),
+                    Err(detail) => Err(ControlRefusal::Unavailable { detail }),
                 }
             }
-            None => Err(ControlRefusal::Undecided {
+            None => Err(ControlRefusal::Unavailable {
                 detail: String::from("no leader is known"),
             }),
         };
-        let reason = match answer {
-            Ok(answer) => return Ok(answer),
+        let reason = match response {
+            Ok(response) => return Ok(response),
             Err(ControlRefusal::NotAllowed { detail }) => {
                 return Err(LeaveError::NotAllowed(detail));
             }
             Err(ControlRefusal::UnknownNode { name }) => return Err(LeaveError::UnknownNode(name)),
-            Err(ControlRefusal::Undecided { detail }) => detail,
+            Err(ControlRefusal::Unavailable { detail }) => detail,
             Err(refusal) => refusal.to_string(),
         };
-        if *life.outlook.borrow() == IncarnationStatus::Removed {
-            return Ok(ControlResponse::Gone);
+        if *active.status.borrow() == IncarnationStatus::Removed {
+            return Ok(ControlResponse::Removed);
         }
-        if Instant::now() + PAUSE >= until {
-            return Err(LeaveError::Undecided(reason));
+        if Instant::now() + RETRY_DELAY >= deadline {
+            return Err(LeaveError::Unavailable(reason));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -1,15 +1,15 @@
-//! Nodes as people call them.
+//! Resolves node IDs to member names for logs and error messages.
 
 use quorate_model::ids::NodeId;
 use quorate_model::state::ClusterState;
 
-/// The name of a member, while it is one.
-pub(crate) fn name_of(state: &ClusterState, node: NodeId) -> Option<String> {
+/// Returns the name of `node`, or `None` if it is not a member.
+pub(crate) fn member_name(state: &ClusterState, node: NodeId) -> Option<String> {
     let member = state.view().member(node);
     member.map(|member| member.name.to_string())
 }
 
-/// Of a node that is no member only the id is left.
+/// Returns the name of `node`, falling back to its ID if it is not a member.
 pub(crate) fn name_or_id(state: &ClusterState, node: NodeId) -> String {
-    name_of(state, node).unwrap_or_else(|| node.to_string())
+    member_name(state, node).unwrap_or_else(|| node.to_string())
 }

@@ -1,36 +1,38 @@
-//! A join or a leave, as far as it has come.
+//! The progress of a core's join or leave, as the admin API reports it to operators.
 
 use std::fmt;
 
 use crate::membership::join_error::JoinError;
 use crate::membership::leave::LeaveError;
 
+/// The state of a running or finished join or leave.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MembershipOperation {
     pub step: OperationStep,
-    /// Entries, where they count.
+    /// Raft log entries applied so far, while the node is catching up.
     pub progress: Option<OperationProgress>,
-    /// What the step waits for, when its last attempt failed.
-    pub obstacle: Option<String>,
-    /// Nothing while it runs.
+    /// Why the current step's last attempt failed.
+    pub last_error: Option<String>,
+    /// A success message or an error; `None` while the operation is running.
     pub outcome: Option<Result<String, OperationError>>,
 }
 
+/// The current step. A join runs from `RequestingAdmission` to `Promoting`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OperationStep {
-    /// A core of the other cluster is asked to let this node in.
-    Asking,
-    /// This node's own cluster ends, and its life in the other one begins.
-    Switching,
-    /// It receives what the cluster knows.
+    /// Asking a core of the target cluster to admit this node.
+    RequestingAdmission,
+    /// Shutting down this node's own cluster and restarting as a member of the target cluster.
+    SwitchingCluster,
+    /// Replicating the cluster state as a learner.
     CatchingUp,
-    /// It has that, and is to be given a vote.
+    /// Caught up, and waiting to be promoted to voter.
     Promoting,
-    /// A join that is unanswered is not waited for any more.
-    GivingUp,
-    /// Another core takes over the lead.
-    HandingOver,
-    /// The others take this node out.
+    /// Cancelling a pending join.
+    CancellingJoin,
+    /// Transferring leadership to another core before leaving.
+    TransferringLeadership,
+    /// Waiting for the other cores to remove this node.
     Leaving,
 }
 
@@ -49,11 +51,11 @@ pub enum OperationError {
 }
 
 impl MembershipOperation {
-    pub(crate) const fn at(step: OperationStep) -> Self {
+    pub(crate) const fn new(step: OperationStep) -> Self {
         Self {
             step,
             progress: None,
-            obstacle: None,
+            last_error: None,
             outcome: None,
         }
     }
@@ -63,7 +65,7 @@ impl OperationStep {
     pub const fn is_joining(self) -> bool {
         matches!(
             self,
-            Self::Asking | Self::Switching | Self::CatchingUp | Self::Promoting
+            Self::RequestingAdmission | Self::SwitchingCluster | Self::CatchingUp | Self::Promoting
         )
     }
 }
@@ -71,12 +73,12 @@ impl OperationStep {
 impl fmt::Display for OperationStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Asking => "asking to be let in",
-            Self::Switching => "changing over to the cluster",
+            Self::RequestingAdmission => "requesting admission",
+            Self::SwitchingCluster => "switching to the new cluster",
             Self::CatchingUp => "catching up",
-            Self::Promoting => "waiting for a vote",
-            Self::GivingUp => "giving up joining",
-            Self::HandingOver => "handing the lead over",
+            Self::Promoting => "waiting for promotion to voter",
+            Self::CancellingJoin => "cancelling the join",
+            Self::TransferringLeadership => "transferring leadership",
             Self::Leaving => "leaving",
         })
     }

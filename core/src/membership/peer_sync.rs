@@ -1,5 +1,5 @@
-//! Keeps the transport's directory as the replicated state says: who is where,
-//! and who is out.
+//! Keeps the transport's peer directory in sync with the replicated member table: records member
+//! addresses, and blocks and disconnects removed nodes.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,14 +15,15 @@ use tokio::sync::watch;
 
 use crate::state::observer::ApplyObserver;
 
-/// An observer that hands every change on to another one, too.
+/// An `ApplyObserver` that updates the peer directory and then passes each event on to `next`.
 pub(crate) struct PeerSync {
     node: NodeId,
     directory: Arc<PeerDirectory>,
     transport: OnceLock<Transport>,
-    /// Counts changes of members, tokens apart; for those who act on them.
-    changed: watch::Sender<u64>,
-    snapshots: AtomicU64,
+    /// Incremented on each membership change and snapshot restore, to wake tasks that react to
+    /// them.
+    change_counter: watch::Sender<u64>,
+    snapshot_count: AtomicU64,
     next: Arc<dyn ApplyObserver>,
 }
 
@@ -36,28 +37,29 @@ impl PeerSync {
             node,
             directory,
             transport: OnceLock::new(),
-            changed: watch::Sender::new(0),
-            snapshots: AtomicU64::new(0),
+            change_counter: watch::Sender::new(0),
+            snapshot_count: AtomicU64::new(0),
             next,
         }
     }
 
-    /// The transport starts after the state is open.
+    /// Supplies the transport, which starts only after the state has been opened.
     pub(crate) fn set_transport(&self, transport: Transport) {
-        // Set once; a second one would be of the same node.
+        // A second call could only pass the same node's transport, so it is ignored.
         let _ = self.transport.set(transport);
     }
 
-    pub(crate) fn watch(&self) -> watch::Receiver<u64> {
-        self.changed.subscribe()
+    /// Returns a receiver that is notified of membership changes.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+        self.change_counter.subscribe()
     }
 
-    /// How many the state was restored from.
-    pub(crate) fn snapshots(&self) -> u64 {
-        self.snapshots.load(Relaxed)
+    /// How many times the state has been restored from a snapshot.
+    pub(crate) fn snapshot_count(&self) -> u64 {
+        self.snapshot_count.load(Relaxed)
     }
 
-    fn set(&self, member: &Member) {
+    fn update_peer(&self, member: &Member) {
         if member.id != self.node {
             let (name, addresses) = (member.name.clone(), member.addresses.clone());
             self.directory
@@ -65,42 +67,45 @@ impl PeerSync {
         }
     }
 
-    fn bury(&self, node: NodeId) {
-        self.directory.bury(node);
+    fn remove_peer(&self, node: NodeId) {
+        self.directory.mark_removed(node);
         if let Some(transport) = self.transport.get() {
             transport.disconnect(node);
         }
     }
 
-    fn tell(&self) {
-        self.changed
+    fn notify_subscribers(&self) {
+        self.change_counter
             .send_modify(|count| *count = count.wrapping_add(1));
     }
 }
 
 impl ApplyObserver for PeerSync {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
-        let mut is_news = applied.is_none();
+        let mut should_notify = applied.is_none();
         for change in applied.iter().flat_map(|applied| &applied.changes) {
             match change {
-                Change::MemberSet(member) => self.set(member),
-                Change::MemberRemoved { node } => self.bury(*node),
+                Change::MemberSet(member) => self.update_peer(member),
+                Change::MemberRemoved { node } => self.remove_peer(*node),
                 Change::Formed(_) => {}
                 _ => continue,
             }
-            is_news = true;
+            should_notify = true;
         }
-        if is_news {
-            self.tell();
+        if should_notify {
+            self.notify_subscribers();
         }
         self.next.applied(state, applied);
     }
 
     fn restored(&self, state: &ClusterState) {
-        state.view().members().for_each(|member| self.set(member));
-        state.tombstones().for_each(|node| self.bury(node));
-        self.snapshots.fetch_add(1, Relaxed);
-        self.tell();
+        state
+            .view()
+            .members()
+            .for_each(|member| self.update_peer(member));
+        state.tombstones().for_each(|node| self.remove_peer(node));
+        self.snapshot_count.fetch_add(1, Relaxed);
+        self.notify_subscribers();
         self.next.restored(state);
     }
 }

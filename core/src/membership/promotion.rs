@@ -1,4 +1,6 @@
-//! A new member's way to its vote.
+//! The last stage of a join: an admitted core waits to catch up and be promoted to voter.
+//!
+//! The leader does the promotion. This task only reports progress and records completion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,111 +11,121 @@ use crate::api::control::{self, REPORT_TIMEOUT};
 use crate::membership::operation::{MembershipOperation, OperationProgress, OperationStep};
 use crate::metrics::CoreMetrics;
 use crate::node::active_member::ActiveMember;
-use crate::node::core_node::Inner;
+use crate::node::core_node::NodeInner;
 use crate::node::identity::{MemberStage, MembershipState};
 use crate::node::platform::FaultPoint;
 use quorate_model::message_log::LogLayout;
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 
-const WATCH: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// From the new identity to the vote. Begins again at each start until it is
-/// through.
-pub(crate) async fn arrive(inner: Arc<Inner>, life: Arc<ActiveMember>) {
-    show(&inner, MembershipOperation::at(OperationStep::CatchingUp));
+/// Waits until this node is up, is a voter and has joined the message log's shards, then persists
+/// that the join is complete. Runs again after each restart until then.
+pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
+    publish_progress(&inner, MembershipOperation::new(OperationStep::CatchingUp));
     let incarnation = inner.identity().incarnation;
-    let mut was_announced = false;
-    let mut total = 0;
-    let mut looked = Instant::now();
+    let mut was_registered = false;
+    let mut leader_last_index = 0;
+    let mut last_fetched_at = Instant::now();
     loop {
-        let metrics = life.core.metrics();
-        let is_up = life.core.read_stale(|state| {
-            let member = state.view().member(life.node);
+        let metrics = active.core.metrics();
+        let is_up = active.core.read_stale(|state| {
+            let member = state.view().member(active.node);
             member.is_some_and(|member| member.is_up() && member.incarnation == incarnation)
         });
-        if is_up.value && !was_announced {
-            was_announced = true;
-            inner.world.surroundings.reach(FaultPoint::JoinAnnounced);
+        if is_up.value && !was_registered {
+            was_registered = true;
+            inner
+                .context
+                .platform
+                .fault_point(FaultPoint::JoinAnnounced);
         }
-        let has_log = life
+        let has_message_log = active
             .core
-            .read_stale(|state| LogLayout::of(state.view()).is_some());
-        let has_its_part = !has_log.value || life.shards.are_joined();
-        if is_up.value && metrics.voters.contains(&life.node) && has_its_part {
+            .read_stale(|state| LogLayout::from_view(state.view()).is_some());
+        let has_joined_shards = !has_message_log.value || active.shards.is_voter_in_all();
+        if is_up.value && metrics.voters.contains(&active.node) && has_joined_shards {
             break;
         }
-        if total == 0 || looked.elapsed() >= REPORT_TIMEOUT {
-            looked = Instant::now();
-            total = leaders_end(&life, &metrics).await.unwrap_or(total);
+        if leader_last_index == 0 || last_fetched_at.elapsed() >= REPORT_TIMEOUT {
+            last_fetched_at = Instant::now();
+            leader_last_index = fetch_leader_last_index(&active, &metrics)
+                .await
+                .unwrap_or(leader_last_index);
         }
-        let done = metrics.applied.map_or(0, |applied| applied.get());
-        let is_close = is_up.value && done >= total && total > 0;
-        let work = MembershipOperation {
-            step: if is_close {
+        let applied_index = metrics.applied.map_or(0, |applied| applied.get());
+        let is_caught_up =
+            is_up.value && applied_index >= leader_last_index && leader_last_index > 0;
+        let operation = MembershipOperation {
+            step: if is_caught_up {
                 OperationStep::Promoting
             } else {
                 OperationStep::CatchingUp
             },
-            progress: (total > 0).then_some(OperationProgress {
-                done: done.min(total),
-                total,
+            progress: (leader_last_index > 0).then_some(OperationProgress {
+                done: applied_index.min(leader_last_index),
+                total: leader_last_index,
             }),
-            obstacle: obstacle(&inner, &life, &metrics),
+            last_error: peer_refusal(&inner, &active, &metrics),
             outcome: None,
         };
-        show(&inner, work);
-        tokio::time::sleep(WATCH).await;
+        publish_progress(&inner, operation);
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    inner.world.surroundings.reach(FaultPoint::JoinVoting);
-    let arrived = inner.change(|identity| {
-        if let MembershipState::In(membership) = &mut identity.standing {
+    inner.context.platform.fault_point(FaultPoint::JoinVoting);
+    let update = inner.update_identity(|identity| {
+        if let MembershipState::InCluster(membership) = &mut identity.state {
             membership.stage = MemberStage::Member;
         }
     });
-    if let Err(error) = arrived.await {
+    if let Err(error) = update.await {
         return inner.fail(error.to_string());
     }
     let identity = inner.identity();
     let cluster = identity
         .membership()
-        .map_or_else(String::new, |it| it.cluster_name.to_string());
-    tracing::info!(cluster, "joined a cluster");
-    let work = MembershipOperation {
+        .map_or_else(String::new, |membership| {
+            membership.cluster_name.to_string()
+        });
+    tracing::info!(cluster, "joined cluster as a voter");
+    let operation = MembershipOperation {
         outcome: Some(Ok(format!("joined the cluster {cluster}"))),
-        ..MembershipOperation::at(OperationStep::Promoting)
+        ..MembershipOperation::new(OperationStep::Promoting)
     };
-    show(&inner, work);
+    publish_progress(&inner, operation);
 }
 
-/// Why nobody gives this node what it needs, as far as it can know.
-fn obstacle(inner: &Inner, life: &ActiveMember, metrics: &CoreMetrics) -> Option<String> {
+/// While no leader is known, returns a peer's reason for refusing this node's connections, if any.
+fn peer_refusal(inner: &NodeInner, active: &ActiveMember, metrics: &CoreMetrics) -> Option<String> {
     if metrics.leader.is_some() {
         return None;
     }
     let identity = inner.identity();
     let mut peers = identity.membership()?.peers.iter();
     peers.find_map(|peer| {
-        let refusal = life.transport.standing_refusal(peer.node)?;
+        let refusal = active.transport.persistent_refusal(peer.node)?;
         Some(format!("{}: {refusal}", peer.name))
     })
 }
 
-/// Once somebody has asked the node to leave, that is what is told.
-fn show(inner: &Inner, next: MembershipOperation) {
-    inner.work.send_if_modified(|work| {
-        let is_shown = work.as_ref().is_none_or(|work| work.step.is_joining());
-        if is_shown {
-            *work = Some(next);
+/// Publishes join progress, unless a leave has started since, whose progress takes precedence.
+fn publish_progress(inner: &NodeInner, next: MembershipOperation) {
+    inner.operation.send_if_modified(|operation| {
+        let is_joining = operation
+            .as_ref()
+            .is_none_or(|operation| operation.step.is_joining());
+        if is_joining {
+            *operation = Some(next);
         }
-        is_shown
+        is_joining
     });
 }
 
-/// How far the leader's log goes.
-async fn leaders_end(life: &ActiveMember, metrics: &CoreMetrics) -> Option<u64> {
-    let leader = metrics.leader.filter(|leader| *leader != life.node)?;
+/// Fetches the index of the leader's last log entry.
+async fn fetch_leader_last_index(active: &ActiveMember, metrics: &CoreMetrics) -> Option<u64> {
+    let leader = metrics.leader.filter(|leader| *leader != active.node)?;
     let request = ControlRequest::Report;
-    match control::ask(&life.transport, leader, &request, REPORT_TIMEOUT).await {
+    match control::call(&active.transport, leader, &request, REPORT_TIMEOUT).await {
         Ok(ControlResponse::Report(report)) => Some(report.last_log),
         _ => None,
     }

@@ -1,9 +1,8 @@
-//! Brings a Raft group to what the replicated state says, one step at a time:
-//! the leader's part of joining and leaving. It remembers nothing, so it does
-//! not matter which leader begins a change and which ends it.
+//! The leader's side of joins and leaves: moves a Raft group's voters and learners towards the
+//! replicated member table, one step at a time.
 //!
-//! The cluster's own group goes first when a core comes, and last when it goes: who leaves it
-//! has left the shards of the message log.
+//! The reconciler keeps no state, so any leader can finish a change that another one started. A
+//! core joins the metadata group first and leaves it last, after leaving all message log shards.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,38 +24,43 @@ use crate::raft::membership::{self, MembershipError};
 use crate::raft::replica::Replica;
 use crate::state::core::Core;
 
-/// How often the leader looks when nothing tells it to.
-const ROUND: Duration = Duration::from_millis(500);
-/// While a step waits for something: a learner that catches up, a busy group.
-const SOON: Duration = Duration::from_millis(100);
+/// Polling interval when there is nothing to do and no membership change arrives.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Polling interval while a step is blocked, for example on a learner that is catching up.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-const CAUGHT_UP_ENTRIES: u64 = 32;
+/// A learner counts as caught up when it lags the leader by at most this many entries.
+const MAX_PROMOTION_LAG: u64 = 32;
 
-/// The group that is kept.
+/// The Raft group that a reconciler manages.
 pub(crate) enum ReconciledGroup {
-    Cluster,
+    /// The group that replicates the cluster state.
+    Metadata,
+    /// One shard of the message log.
     Shard(Shard),
 }
 
 impl ReconciledGroup {
     fn replica<'a>(&'a self, control: &'a ControlService) -> &'a Replica {
         match self {
-            Self::Cluster => control.core.replica(),
+            Self::Metadata => control.core.replica(),
             Self::Shard(shard) => &shard.replica,
         }
     }
 
-    /// By whom the group goes. For a shard, who is to leave is gone already. Its leader may know
-    /// less than others of the members: it asks, and has none if there is no answer.
+    /// The members to reconcile the group with. For a shard, retiring members are left out.
+    ///
+    /// A shard's leader may have a stale member table, so it uses a linearizable read and gets an
+    /// empty list if that fails.
     async fn members(&self, control: &ControlService) -> Vec<Member> {
         let core = &control.core;
         match self {
-            Self::Cluster => {
+            Self::Metadata => {
                 let members = core.read_stale(|state| state.view().members().cloned().collect());
                 members.value
             }
             Self::Shard(_) => {
-                let members = core.read_within(COMMIT_TIMEOUT, |state| {
+                let members = core.read_with_timeout(COMMIT_TIMEOUT, |state| {
                     let members = state.view().members().filter(|member| !member.retiring);
                     members.cloned().collect()
                 });
@@ -66,219 +70,239 @@ impl ReconciledGroup {
     }
 }
 
+/// Reconciles `target` whenever this core is its leader. `changed` signals membership changes.
 pub(crate) async fn run(
     control: Arc<ControlService>,
-    kept: ReconciledGroup,
+    target: ReconciledGroup,
     mut changed: watch::Receiver<u64>,
 ) {
     loop {
-        let pause = match round(&control, &kept).await {
-            Round::Done => Duration::ZERO,
-            Round::Waiting => SOON,
-            Round::Nothing => ROUND,
+        let delay = match reconcile_once(&control, &target).await {
+            RoundOutcome::Progressed => Duration::ZERO,
+            RoundOutcome::Blocked => RETRY_INTERVAL,
+            RoundOutcome::Idle => IDLE_INTERVAL,
         };
-        if pause.is_zero() {
+        if delay.is_zero() {
             continue;
         }
         tokio::select! {
             biased;
-            it = changed.changed() => if it.is_err() { return },
-            () = tokio::time::sleep(pause) => {}
+            result = changed.changed() => if result.is_err() { return },
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
 
-enum Round {
-    Nothing,
-    Waiting,
-    Done,
+enum RoundOutcome {
+    Idle,
+    Blocked,
+    Progressed,
 }
 
-async fn round(control: &ControlService, kept: &ReconciledGroup) -> Round {
-    let metrics = kept.replica(control).metrics();
+/// Executes the next membership change that is safe now, if there is one.
+async fn reconcile_once(control: &ControlService, target: &ReconciledGroup) -> RoundOutcome {
+    let metrics = target.replica(control).metrics();
     if metrics.role != Role::Leader {
-        return Round::Nothing;
+        return RoundOutcome::Idle;
     }
-    let members = kept.members(control).await;
+    let members = target.members(control).await;
     if members.is_empty() {
-        return Round::Waiting;
+        return RoundOutcome::Blocked;
     }
-    let mut tier = RaftMembership {
+    let mut raft = RaftMembership {
         leader: metrics.node,
         voters: metrics.voters.clone(),
         learners: metrics.learners.clone(),
-        caught_up: caught_up(&metrics),
-        needed: BTreeSet::new(),
-        lingering: BTreeSet::new(),
+        caught_up: caught_up_nodes(&metrics),
+        deferred_removals: BTreeSet::new(),
+        deferred_demotions: BTreeSet::new(),
     };
     loop {
-        let Some(step) = next_step(members.iter(), &tier) else {
+        let Some(step) = next_step(members.iter(), &raft) else {
             if metrics.is_joint {
-                // Whoever led before left a change half done.
-                let voters = tier.voters;
-                return take(control, kept, ReconcileStep::Promote { voters }).await;
+                // A previous leader left the group in a joint configuration; complete that change.
+                let voters = raft.voters;
+                return execute_step(control, target, ReconcileStep::Promote { voters }).await;
             }
-            let is_awaiting = !tier.lingering.is_empty() || !tier.needed.is_empty();
-            return if tier.voters.len() < wanted(&members) || is_awaiting {
-                Round::Waiting
+            let has_deferred_step =
+                !raft.deferred_demotions.is_empty() || !raft.deferred_removals.is_empty();
+            return if raft.voters.len() < target_voter_count(&members) || has_deferred_step {
+                RoundOutcome::Blocked
             } else {
-                Round::Nothing
+                RoundOutcome::Idle
             };
         };
-        if let ReconcileStep::Remove(node) = step
+        if let ReconcileStep::RemoveMember(node) = step
             && is_core(&control.core, node)
-            && !shards::are_without(control, node).await
+            && !shards::is_removed_from_all(control, node).await
         {
-            // The message log would miss it.
-            tier.needed.insert(node);
+            // The core still belongs to a message log shard, so it must stay a member for now.
+            raft.deferred_removals.insert(node);
             continue;
         }
         if let ReconcileStep::Demote { voters } = &step
-            && let Some(leaver) = tier.voters.difference(voters).next().copied()
+            && let Some(leaving_voter) = raft.voters.difference(voters).next().copied()
         {
-            let is_shard = matches!(kept, ReconciledGroup::Shard(_));
-            // The others could decide nothing without it, and could not have it back. Or messages
-            // would be on fewer disks until a newcomer has them.
-            if !most_answer(control, voters).await
-                || is_shard && has_successor(control, &members, &tier, leaver).await
+            let is_shard = matches!(target, ReconciledGroup::Shard(_));
+            // Defer the demotion if the remaining voters have no reachable majority: they could
+            // commit nothing, not even undo the change. For a shard, also wait for a joining core,
+            // so that messages never have fewer replicas.
+            if !is_majority_reachable(control, voters).await
+                || is_shard && has_successor(control, &members, &raft, leaving_voter).await
             {
-                tier.lingering.insert(leaver);
+                raft.deferred_demotions.insert(leaving_voter);
                 continue;
             }
         }
         if let ReconcileStep::Promote { voters } = &step {
-            let newcomer = voters.difference(&tier.voters).next().copied();
-            if let Some(newcomer) = newcomer
-                && control.ask_report(newcomer).await.is_none()
+            let new_voter = voters.difference(&raft.voters).next().copied();
+            if let Some(new_voter) = new_voter
+                && control.fetch_report(new_voter).await.is_none()
             {
-                // A voter that does not answer would be missed at once.
-                tier.caught_up.remove(&newcomer);
+                // An unreachable voter would raise the quorum size without contributing to it.
+                raft.caught_up.remove(&new_voter);
                 continue;
             }
         }
-        return take(control, kept, step).await;
+        return execute_step(control, target, step).await;
     }
 }
 
-/// Whether the core is there, and so is another one that is about to get its vote.
+/// Whether `leaving_voter` is reachable, and so is another core that is about to become a voter.
 async fn has_successor(
     control: &ControlService,
     members: &[Member],
-    tier: &RaftMembership,
-    leaver: NodeId,
+    raft: &RaftMembership,
+    leaving_voter: NodeId,
 ) -> bool {
-    if !answers(control, leaver).await {
+    if !is_reachable(control, leaving_voter).await {
         return false;
     }
-    let is_coming = |member: &&Member| {
-        member.is_staying_core() && member.is_up() && !tier.voters.contains(&member.id)
+    let awaits_promotion = |member: &&Member| {
+        member.is_staying_core() && member.is_up() && !raft.voters.contains(&member.id)
     };
-    for newcomer in members.iter().filter(is_coming) {
-        if answers(control, newcomer.id).await {
+    for new_voter in members.iter().filter(awaits_promotion) {
+        if is_reachable(control, new_voter.id).await {
             return true;
         }
     }
     false
 }
 
-pub(crate) async fn most_answer(control: &ControlService, voters: &BTreeSet<NodeId>) -> bool {
-    let mut count = 0;
+pub(crate) async fn is_majority_reachable(
+    control: &ControlService,
+    voters: &BTreeSet<NodeId>,
+) -> bool {
+    let mut reachable = 0;
     for voter in voters {
-        count += usize::from(answers(control, *voter).await);
+        reachable += usize::from(is_reachable(control, *voter).await);
     }
-    count > voters.len() / 2
+    reachable > voters.len() / 2
 }
 
-async fn answers(control: &ControlService, node: NodeId) -> bool {
-    node == control.core.node() || control.ask_report(node).await.is_some()
+async fn is_reachable(control: &ControlService, node: NodeId) -> bool {
+    node == control.core.node() || control.fetch_report(node).await.is_some()
 }
 
-fn wanted(members: &[Member]) -> usize {
-    let is_wanted = |member: &&Member| member.roles.is_core() && !member.retiring && member.is_up();
-    members.iter().filter(is_wanted).count()
+fn target_voter_count(members: &[Member]) -> usize {
+    let should_vote =
+        |member: &&Member| member.roles.is_core() && !member.retiring && member.is_up();
+    members.iter().filter(should_vote).count()
 }
 
-fn in_words(core: &Core, step: &ReconcileStep) -> String {
-    let told = core.read_stale(|state| {
+fn describe_step(core: &Core, step: &ReconcileStep) -> String {
+    let description = core.read_stale(|state| {
         let name = |node: &NodeId| name_or_id(state, *node);
         match step {
-            ReconcileStep::AddLearner(node) => format!("{} is to receive the log", name(node)),
+            ReconcileStep::AddLearner(node) => format!("add {} as a learner", name(node)),
             ReconcileStep::Promote { voters } | ReconcileStep::Demote { voters } => {
                 let names: Vec<String> = voters.iter().map(name).collect();
-                format!("the voters are to be {}", names.join(", "))
+                format!("set voters to {}", names.join(", "))
             }
-            ReconcileStep::Remove(node) => format!("{} is to be no member any more", name(node)),
+            ReconcileStep::RemoveMember(node) => format!("remove member {}", name(node)),
             ReconcileStep::RemoveLearner(node) => {
-                format!("{} is to receive no log any more", name(node))
+                format!("remove learner {}", name(node))
             }
         }
     });
-    told.value
+    description.value
 }
 
-async fn take(control: &ControlService, kept: &ReconciledGroup, step: ReconcileStep) -> Round {
+async fn execute_step(
+    control: &ControlService,
+    target: &ReconciledGroup,
+    step: ReconcileStep,
+) -> RoundOutcome {
     let core = &control.core;
-    let what = in_words(core, &step);
-    match kept {
-        ReconciledGroup::Cluster => tracing::info!(step = what, "changing the core tier"),
+    let description = describe_step(core, &step);
+    match target {
+        ReconciledGroup::Metadata => {
+            tracing::info!(step = description, "changing cluster membership");
+        }
         ReconciledGroup::Shard(shard) => {
             tracing::debug!(
-                step = what,
+                step = description,
                 shard = shard.number,
-                "changing the message log"
+                "changing message log shard membership"
             );
         }
     }
-    let group = kept.replica(control).group();
+    let group = target.replica(control).group();
     let result = match &step {
         ReconcileStep::AddLearner(node) => membership::add_learner(group, *node).await,
         ReconcileStep::Promote { voters } | ReconcileStep::Demote { voters } => {
             membership::change_voters(group, voters).await
         }
         ReconcileStep::RemoveLearner(node) => membership::remove(group, *node).await,
-        ReconcileStep::Remove(node) => return remove(core, *node).await,
+        ReconcileStep::RemoveMember(node) => return remove_member(core, *node).await,
     };
     match result {
         Ok(()) => {
-            control.surroundings.reach(FaultPoint::TierChanged);
-            Round::Done
+            control
+                .platform
+                .fault_point(FaultPoint::RaftMembershipChanged);
+            RoundOutcome::Progressed
         }
-        Err(MembershipError::NotLeader { .. } | MembershipError::Stopped) => Round::Nothing,
+        Err(MembershipError::NotLeader { .. } | MembershipError::Stopped) => RoundOutcome::Idle,
         Err(error) => {
-            tracing::warn!(?step, %error, "the core tier is not as it should be yet");
-            Round::Waiting
+            tracing::warn!(step = description, %error, "Raft membership change failed; retrying");
+            RoundOutcome::Blocked
         }
     }
 }
 
 fn is_core(core: &Core, node: NodeId) -> bool {
-    let member = core.read_stale(|state| state.view().member(node).map(|it| it.roles));
+    let member = core.read_stale(|state| state.view().member(node).map(|member| member.roles));
     member.value.is_some_and(|roles| roles.is_core())
 }
 
-async fn remove(core: &Core, node: NodeId) -> Round {
+async fn remove_member(core: &Core, node: NodeId) -> RoundOutcome {
     let command = Command::RemoveMember { node };
-    match core.propose_within(command, COMMIT_TIMEOUT).await {
-        Ok(committed) => match committed.reply.granted() {
+    match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+        Ok(committed) => match committed.reply.into_result() {
             Err(rejection) => {
-                tracing::warn!(%node, %rejection, "a node that leaves is not removed");
-                Round::Waiting
+                tracing::warn!(%node, %rejection, "removal of a leaving node was rejected; retrying");
+                RoundOutcome::Blocked
             }
-            Ok(_) => Round::Done,
+            Ok(_) => RoundOutcome::Progressed,
         },
         Err(error) => {
-            tracing::warn!(%node, %error, "a node that leaves is not removed yet");
-            Round::Waiting
+            tracing::warn!(%node, %error, "failed to commit removal of a leaving node; retrying");
+            RoundOutcome::Blocked
         }
     }
 }
 
-/// By the leader's own account.
-fn caught_up(metrics: &CoreMetrics) -> BTreeSet<NodeId> {
-    let end = metrics.last_log.map_or(0, |last| last.get());
-    let is_close = |has: &Option<quorate_model::ids::Revision>| {
-        has.is_some_and(|has| has.get() + CAUGHT_UP_ENTRIES >= end)
+/// The nodes whose replicated index is within `MAX_PROMOTION_LAG` of the leader's last entry.
+fn caught_up_nodes(metrics: &CoreMetrics) -> BTreeSet<NodeId> {
+    let last_index = metrics.last_log.map_or(0, |last| last.get());
+    let is_caught_up = |matched_index: &Option<quorate_model::ids::Revision>| {
+        matched_index
+            .is_some_and(|matched_index| matched_index.get() + MAX_PROMOTION_LAG >= last_index)
     };
-    let matched = metrics.matched.iter().filter(|(_, has)| is_close(has));
+    let matched = metrics
+        .matched
+        .iter()
+        .filter(|(_, matched_index)| is_caught_up(matched_index));
     matched.map(|(node, _)| *node).collect()
 }

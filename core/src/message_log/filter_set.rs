@@ -1,3 +1,6 @@
+//! Matches messages in the log against a set of topic filters, each of which applies from a given
+//! revision or offset.
+
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::FetchedMessage;
 use quorate_model::topic::filter::TopicFilter;
@@ -5,12 +8,13 @@ use quorate_model::topic::index::{FilterIndex, MatchCache};
 
 use crate::message_log::topic_index::FilterTerms;
 
-/// Topics come again and again.
+/// Size of the match cache. Topics tend to repeat within a scan.
 const CACHED_TOPICS: usize = 64;
 
 /// The topic filters that a search of the log matches messages against.
 pub(crate) struct FilterSet {
-    pub(super) sought: Vec<FilterTerms>,
+    /// Search terms for the shard's topic index, one set per distinct filter.
+    pub(super) terms: Vec<FilterTerms>,
     index: FilterIndex<Start>,
     cache: MatchCache<Start>,
 }
@@ -25,16 +29,16 @@ struct Start {
 
 impl FilterSet {
     pub(crate) fn new<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -> Self {
-        Self::of(filters.into_iter().map(|filter| (filter, Start::default())))
+        Self::with_starts(filters.into_iter().map(|filter| (filter, Start::default())))
     }
 
     /// Filters with the revisions at which they were subscribed.
-    pub(crate) fn since(filters: &[(TopicFilter, Revision)]) -> Self {
+    pub(crate) fn from_revisions(filters: &[(TopicFilter, Revision)]) -> Self {
         let start = |revision| Start {
             revision,
             ..Start::default()
         };
-        Self::of(
+        Self::with_starts(
             filters
                 .iter()
                 .map(|(filter, since)| (filter, start(*since))),
@@ -47,29 +51,30 @@ impl FilterSet {
             offset,
             ..Start::default()
         };
-        Self::of(filters.iter().map(|(filter, from)| (filter, start(*from))))
+        Self::with_starts(filters.iter().map(|(filter, from)| (filter, start(*from))))
     }
 
     /// If a filter is repeated, its first start applies.
-    fn of<'a>(filters: impl Iterator<Item = (&'a TopicFilter, Start)>) -> Self {
+    fn with_starts<'a>(filters: impl Iterator<Item = (&'a TopicFilter, Start)>) -> Self {
         let mut index = FilterIndex::new(0);
-        let mut sought = Vec::new();
+        let mut terms = Vec::new();
         for (filter, start) in filters {
             index.get_or_insert_filter_with(filter, || {
-                sought.push(FilterTerms::new(filter));
+                terms.push(FilterTerms::new(filter));
                 start
             });
         }
         Self {
-            sought,
+            terms,
             index,
             cache: MatchCache::new(CACHED_TOPICS),
         }
     }
 
     /// Whether a filter matches the message and had started when the message was published.
-    pub(super) fn has_message(&mut self, found: &FetchedMessage<'_>) -> bool {
-        let mut starts = self.cache.matches(&self.index, found.topic).iter();
-        starts.any(|start| start.revision <= found.view && start.offset <= found.number)
+    pub(super) fn matches(&mut self, message: &FetchedMessage<'_>) -> bool {
+        let mut starts = self.cache.matches(&self.index, message.topic).iter();
+        starts
+            .any(|start| start.revision <= message.view_revision && start.offset <= message.offset)
     }
 }

@@ -1,5 +1,5 @@
-//! Has each shard led by the core whose turn it is, so that all have a part of the work. A cluster
-//! begins with one core, which leads all of them; and whoever was started again leads none.
+//! Moves the leadership of each message log shard to its preferred core, to spread the load.
+//! Otherwise the core that founded the cluster would lead every shard, and a restarted core none.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,36 +14,41 @@ use crate::message_log::{Shard, ShardLink};
 use crate::metrics::Role;
 use crate::raft::wire::message::PeerRequest;
 
-const LOOK: Duration = Duration::from_secs(1);
-const HANDOVER: Duration = Duration::from_secs(4);
-/// If nothing has come of it.
-const AGAIN: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
+/// Delay before another attempt if a transfer had no effect.
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// Runs as long as the life does.
+/// Transfers leadership once the target and the log have been unchanged for the `rebalance_quiet`
+/// period. Runs until this core's incarnation ends.
 pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
-    let (mut since, mut last) = (Instant::now(), None);
+    let (mut quiet_since, mut previous) = (Instant::now(), None);
     loop {
-        tokio::time::sleep(LOOK).await;
-        let found = successor(&control, &shard);
-        if found.is_none() || found != last {
-            (since, last) = (Instant::now(), found);
-        } else if let Some((successor, _)) = found
-            && since.elapsed() >= control.core.config().timing.rebalance_quiet
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let candidate = transfer_target(&control, &shard);
+        if candidate.is_none() || candidate != previous {
+            (quiet_since, previous) = (Instant::now(), candidate);
+        } else if let Some((target, _)) = candidate
+            && quiet_since.elapsed() >= control.core.config().timing.rebalance_quiet
         {
-            hand_over(&control, &shard, successor).await;
-            since = Instant::now() + AGAIN;
+            transfer_leadership(&control, &shard, target).await;
+            quiet_since = Instant::now() + RETRY_DELAY;
         }
     }
 }
 
-/// Who should lead in place of this core, and has all entries, up to that one.
-fn successor(control: &ControlService, shard: &Shard) -> Option<(NodeId, Revision)> {
+/// If this core leads the shard but is not its preferred leader, returns the preferred leader and
+/// the last log index, provided that it has replicated the whole log.
+fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, Revision)> {
     let metrics = shard.replica.metrics();
-    if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_majority() {
+    if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_quorum() {
         return None;
     }
     let cores = control.core.read_stale(|state| {
-        let staying = state.view().members().filter(|it| it.is_staying_core());
+        let staying = state
+            .view()
+            .members()
+            .filter(|member| member.is_staying_core());
         let cores = staying.map(|core| (core.election_slot, core.id));
         cores.collect::<BTreeSet<_>>()
     });
@@ -51,29 +56,29 @@ fn successor(control: &ControlService, shard: &Shard) -> Option<(NodeId, Revisio
     if voters.is_empty() || voters.len() != metrics.voters.len() {
         return None;
     }
-    // As elections go among three.
-    let turn = (voters.len() - usize::from(shard.number) % voters.len()) % voters.len();
-    let (first, last) = (voters[turn], metrics.last_log?);
-    let has_all = metrics.matched.get(&first).copied().flatten() == Some(last);
-    (first != metrics.node && has_all).then_some((first, last))
+    // With three cores, this selects the one that `Shard::start` gives the first election slot.
+    let index = (voters.len() - usize::from(shard.number) % voters.len()) % voters.len();
+    let (preferred, last_log) = (voters[index], metrics.last_log?);
+    let is_caught_up = metrics.matched.get(&preferred).copied().flatten() == Some(last_log);
+    (preferred != metrics.node && is_caught_up).then_some((preferred, last_log))
 }
 
-async fn hand_over(control: &ControlService, shard: &Shard, successor: NodeId) {
+async fn transfer_leadership(control: &ControlService, shard: &Shard, target: NodeId) {
     let Some(transport) = control.transport.get() else {
         return;
     };
-    let _yielding = shard.replica.yield_lead();
+    let _yielding = shard.replica.yield_leadership();
     let link = ShardLink {
         number: shard.number,
         link: transport.link(Service::Shard),
     };
-    let request = PeerRequest::TakeOver.encode();
-    if let Err(error) = link.call(successor, request, REPORT_TIMEOUT).await {
-        tracing::debug!(shard = shard.number, %error, "the lead of a shard was not handed over");
+    let request = PeerRequest::TransferLeadership.encode();
+    if let Err(error) = link.call(target, request, REPORT_TIMEOUT).await {
+        tracing::debug!(shard = shard.number, %error, "shard leader transfer failed");
         return;
     }
-    let until = Instant::now() + HANDOVER;
-    while Instant::now() < until && shard.replica.metrics().leader != Some(successor) {
-        tokio::time::sleep(HANDOVER / 80).await;
+    let deadline = Instant::now() + TRANSFER_TIMEOUT;
+    while Instant::now() < deadline && shard.replica.metrics().leader != Some(target) {
+        tokio::time::sleep(TRANSFER_TIMEOUT / 80).await;
     }
 }

@@ -1,3 +1,6 @@
+//! Multiplexes the Raft traffic of all message log shards over one RPC service, by prefixing each
+//! message with its shard number.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -6,8 +9,7 @@ use futures::future::BoxFuture;
 use quorate_model::ids::NodeId;
 use quorate_transport::{Link, LinkError};
 
-/// The way to one shard on other cores: all of them share a service, so each message begins with
-/// the number of its shard.
+/// A link to the replicas of one shard on other cores.
 pub(crate) struct ShardLink {
     pub(crate) number: u8,
     pub(crate) link: Arc<dyn Link>,
@@ -27,8 +29,8 @@ impl Link for ShardLink {
     }
 }
 
-/// Whom a message is for, and what remains of it.
-pub(crate) fn addressed(mut message: Bytes) -> Option<(u8, Bytes)> {
+/// Splits a received message into its shard number and the request. Returns `None` if it is empty.
+pub(crate) fn split_shard_number(mut message: Bytes) -> Option<(u8, Bytes)> {
     let number = *message.first()?;
     Some((number, message.split_off(1)))
 }

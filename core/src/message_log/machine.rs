@@ -1,3 +1,9 @@
+//! The Raft state machine of a message log shard: assigns offsets to messages and indexes them.
+//!
+//! The messages themselves stay in the Raft log, so a snapshot must not cover entries that are
+//! still needed. The machine keeps copies of its state at intervals (*snapshot points*) and
+//! snapshots the oldest of them.
+
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::{Arc, RwLock, RwLockReadGuard};
@@ -15,41 +21,44 @@ use crate::message_log::topic_index::TopicIndex;
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 
-/// The log may be cut after one entry of so many, or of so many bytes together.
-const STRIDE_ENTRIES: u64 = 1_024;
-const STRIDE_BYTES: u64 = 4 << 20;
+/// A snapshot point is recorded after this many entries or bytes, whichever comes first.
+const SNAPSHOT_POINT_ENTRIES: u64 = 1_024;
+const SNAPSHOT_POINT_BYTES: u64 = 4 << 20;
 
-/// [`ShardState`] behind the store's port, with what there was at some entries before.
+/// Adapts [`ShardState`] to the Raft store's state machine interface.
 pub(crate) struct ShardMachine {
     state: ShardState,
-    journal: OffsetIndex,
+    offsets: OffsetIndex,
     topics: TopicIndex,
-    /// Where the log may be cut, oldest first. The messages before the first one are free.
-    landmarks: VecDeque<Landmark>,
-    /// Of all entries so far.
-    bytes: u64,
-    own_batches: Arc<BatchCache>,
+    /// Oldest first. All messages before the first point have been trimmed.
+    snapshot_points: VecDeque<SnapshotPoint>,
+    /// Cumulative size of the applied entries.
+    total_bytes: u64,
+    /// Batches that this core proposed, which need not be decoded again.
+    batch_cache: Arc<BatchCache>,
+    /// The number of applied entries.
     applied: watch::Sender<u64>,
 }
 
+/// The state at an earlier entry, up to which the Raft log can later be purged.
 #[derive(Clone)]
-struct Landmark {
+struct SnapshotPoint {
     state: ShardState,
-    /// Of all entries up to there.
-    bytes: u64,
+    /// Cumulative size of the entries up to this point.
+    total_bytes: u64,
 }
 
-struct Written(ShardSnapshot);
+struct ShardSnapshotEncoder(ShardSnapshot);
 
 impl ShardMachine {
-    pub(super) fn new(own_batches: Arc<BatchCache>) -> Self {
+    pub(super) fn new(batch_cache: Arc<BatchCache>) -> Self {
         Self {
             state: ShardState::default(),
-            journal: OffsetIndex::default(),
+            offsets: OffsetIndex::default(),
             topics: TopicIndex::default(),
-            landmarks: VecDeque::from([Landmark::first(ShardState::default())]),
-            bytes: 0,
-            own_batches,
+            snapshot_points: VecDeque::from([SnapshotPoint::initial(ShardState::default())]),
+            total_bytes: 0,
+            batch_cache,
             applied: watch::Sender::new(0),
         }
     }
@@ -58,8 +67,8 @@ impl ShardMachine {
         &self.state
     }
 
-    pub(super) fn journal(&self) -> &OffsetIndex {
-        &self.journal
+    pub(super) fn offsets(&self) -> &OffsetIndex {
+        &self.offsets
     }
 
     pub(super) fn topics(&self) -> &TopicIndex {
@@ -70,65 +79,71 @@ impl ShardMachine {
         self.applied.subscribe()
     }
 
-    /// After which entry the log may be cut.
-    pub(super) fn cut(&self) -> Revision {
-        self.landmarks
+    /// The revision up to which the Raft log may be purged.
+    pub(super) fn purge_point(&self) -> Revision {
+        self.snapshot_points
             .front()
-            .map_or_else(Revision::default, |it| it.state.revision())
+            .map_or_else(Revision::default, |point| point.state.revision())
     }
 
-    /// Of the log that is there.
-    pub(super) fn held_bytes(&self) -> u64 {
-        let oldest = self.landmarks.front();
-        self.bytes - oldest.map_or(self.bytes, |it| it.bytes)
+    /// Size of the entries after the purge point.
+    pub(super) fn retained_bytes(&self) -> u64 {
+        let oldest = self.snapshot_points.front();
+        self.total_bytes - oldest.map_or(self.total_bytes, |point| point.total_bytes)
     }
 
-    /// The first message of the last part of the log that is about so large.
-    pub(super) fn first_within(&self, bytes: u64) -> Offset {
-        let is_within = |landmark: &&Landmark| self.bytes - landmark.bytes <= bytes;
-        let first = self.landmarks.iter().find(is_within);
-        first.map_or(self.state.next_message(), |it| it.state.next_message())
+    /// The offset to trim to so that about `max_bytes` of the log remain.
+    pub(super) fn size_cutoff(&self, max_bytes: u64) -> Offset {
+        let is_within = |point: &&SnapshotPoint| self.total_bytes - point.total_bytes <= max_bytes;
+        let first = self.snapshot_points.iter().find(is_within);
+        first.map_or(self.state.next_offset(), |point| point.state.next_offset())
     }
 
-    fn index_topics(&mut self, mut number: Offset, batch: &Batch) {
+    fn index_topics(&mut self, mut offset: Offset, batch: &Batch) {
         let commands = batch.requests.iter().flat_map(|request| &request.commands);
         for command in commands {
-            if let Command::KeepMessages { view, messages } = command {
+            if let Command::Append {
+                view_revision,
+                messages,
+            } = command
+            {
                 for message in read_messages(messages).flatten() {
-                    self.topics.add(number, *view, message.topic);
-                    number = number.next();
+                    self.topics.add(offset, *view_revision, message.topic);
+                    offset = offset.next();
                 }
             }
         }
     }
 
-    /// The first message after those that are older than that, as far as it is known.
-    pub(super) fn first_since(&self, time: Timestamp) -> Offset {
+    /// An offset before which all messages are older than `time`, rounded down to a snapshot point.
+    pub(super) fn age_cutoff(&self, time: Timestamp) -> Offset {
         let older = self
-            .landmarks
+            .snapshot_points
             .iter()
-            .take_while(|it| it.state.time() < time);
+            .take_while(|point| point.state.time() < time);
         let last = older.last();
-        last.map_or_else(Offset::default, |it| it.state.next_message())
+        last.map_or_else(Offset::default, |point| point.state.next_offset())
     }
 
-    fn finish_step(&mut self, revision: Revision, bytes: usize) {
-        self.bytes += bytes as u64;
-        let is_far = self.landmarks.back().is_none_or(|last| {
+    /// Records a snapshot point if one is due, and drops those that trimming has made obsolete.
+    fn finish_entry(&mut self, revision: Revision, bytes: usize) {
+        self.total_bytes += bytes as u64;
+        let is_point_due = self.snapshot_points.back().is_none_or(|last| {
             let entries = revision.get() - last.state.revision().get();
-            self.bytes - last.bytes >= STRIDE_BYTES || entries >= STRIDE_ENTRIES
+            self.total_bytes - last.total_bytes >= SNAPSHOT_POINT_BYTES
+                || entries >= SNAPSHOT_POINT_ENTRIES
         });
-        if is_far {
-            self.landmarks.push_back(Landmark {
+        if is_point_due {
+            self.snapshot_points.push_back(SnapshotPoint {
                 state: self.state.clone(),
-                bytes: self.bytes,
+                total_bytes: self.total_bytes,
             });
         }
-        let free = self.state.free_before();
-        while let Some(second) = self.landmarks.get(1)
-            && second.state.next_message() <= free
+        let trim_offset = self.state.trim_offset();
+        while let Some(second) = self.snapshot_points.get(1)
+            && second.state.next_offset() <= trim_offset
         {
-            self.landmarks.pop_front();
+            self.snapshot_points.pop_front();
         }
         self.applied.send_replace(revision.get() + 1);
     }
@@ -139,7 +154,7 @@ impl Machine for ShardMachine {
     type State = ShardState;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Outcomes, MachineError> {
-        let batch = match self.own_batches.take(payload) {
+        let batch = match self.batch_cache.take(payload) {
             Some(batch) => batch,
             None => wire::decode_batch(payload)
                 .map_err(|error| MachineError::new(format!("entry {index}: {error}")))?,
@@ -147,70 +162,80 @@ impl Machine for ShardMachine {
         let revision = Revision::new(index);
         let mut applied = self.state.apply(revision, &batch, payload);
         let outcomes = std::mem::take(&mut applied.outcomes);
-        self.index_topics(applied.first, &batch);
-        self.journal
-            .add(revision, applied, self.state.next_message());
-        self.journal.forget_before(self.state.free_before());
-        self.topics.forget_before(self.state.free_before());
-        self.finish_step(revision, payload.len());
+        self.index_topics(applied.first_offset, &batch);
+        self.offsets
+            .add(revision, applied, self.state.next_offset());
+        self.offsets.trim_before(self.state.trim_offset());
+        self.topics.trim_before(self.state.trim_offset());
+        self.finish_entry(revision, payload.len());
         Ok(Outcomes(outcomes))
     }
 
     fn skip(&mut self, index: u64) -> Outcomes {
-        // Revision 0 stands for a state before all entries, which is this one.
+        // Revision 0 denotes the initial state, so there is nothing to advance.
         if index > 0 {
             self.state.skip(Revision::new(index));
         }
-        self.finish_step(Revision::new(index), 0);
+        self.finish_entry(Revision::new(index), 0);
         Outcomes::default()
     }
 
-    fn note_voters(&mut self, index: u64, _: &BTreeSet<u64>) -> Outcomes {
+    fn apply_voters(&mut self, index: u64, _: &BTreeSet<u64>) -> Outcomes {
         self.skip(index)
     }
 
     fn capture(&self) -> Capture {
-        let oldest = self.landmarks.front().map_or(&self.state, |it| &it.state);
+        let oldest = self
+            .snapshot_points
+            .front()
+            .map_or(&self.state, |point| &point.state);
         Capture {
-            image: Box::new(Written(oldest.image())),
-            after: Some(oldest.revision().get()),
+            encoder: Box::new(ShardSnapshotEncoder(oldest.snapshot())),
+            last_index: Some(oldest.revision().get()),
         }
     }
 
-    fn is_landmark(&self) -> bool {
-        let newest = self.landmarks.back();
+    fn is_snapshot_point(&self) -> bool {
+        let newest = self.snapshot_points.back();
         newest.is_some_and(|newest| newest.state.revision() == self.state.revision())
     }
 
-    fn restore(&self, last: Option<u64>, chunks: &[Bytes]) -> Result<ShardState, MachineError> {
+    fn restore(
+        &self,
+        last_index: Option<u64>,
+        chunks: &[Bytes],
+    ) -> Result<ShardState, MachineError> {
         let restored = ShardState::restore(chunks).map_err(MachineError::new)?;
-        let (held, announced) = (restored.revision(), Revision::new(last.unwrap_or(0)));
-        if held != announced {
+        let (actual, expected) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
+        if actual != expected {
             return Err(MachineError::new(format!(
-                "the snapshot was announced as of revision {announced} and holds revision {held}"
+                "snapshot revision mismatch: expected {expected}, found {actual}"
             )));
         }
         Ok(restored)
     }
 
     fn replace(&mut self, restored: ShardState) -> ShardState {
-        self.journal = OffsetIndex::default();
+        self.offsets = OffsetIndex::default();
         self.topics = TopicIndex::default();
-        self.landmarks = VecDeque::from([Landmark::first(restored.clone())]);
-        self.bytes = 0;
-        let before = std::mem::replace(&mut self.state, restored);
+        self.snapshot_points = VecDeque::from([SnapshotPoint::initial(restored.clone())]);
+        self.total_bytes = 0;
+        let previous = std::mem::replace(&mut self.state, restored);
         self.applied.send_replace(self.state.revision().get() + 1);
-        before
+        previous
     }
 }
 
-impl Landmark {
-    const fn first(state: ShardState) -> Self {
-        Self { state, bytes: 0 }
+impl SnapshotPoint {
+    const fn initial(state: ShardState) -> Self {
+        Self {
+            state,
+            total_bytes: 0,
+        }
     }
 }
 
-impl SnapshotEncoder for Written {
+impl SnapshotEncoder for ShardSnapshotEncoder {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.next_chunk()
     }
@@ -224,10 +249,10 @@ impl fmt::Debug for ShardMachine {
     }
 }
 
-/// A panic inside apply leaves half a step behind; nothing may be read after that.
+/// Read-locks the machine. Panics if the lock is poisoned, because an entry may be half applied.
 pub(super) fn read(machine: &RwLock<ShardMachine>) -> RwLockReadGuard<'_, ShardMachine> {
     match machine.read() {
         Ok(guard) => guard,
-        Err(_) => panic!("a shard is unusable: applying an entry panicked before"),
+        Err(_) => panic!("shard is unusable after a panic while applying an entry"),
     }
 }

@@ -1,16 +1,21 @@
-//! The message log on this core: shards, each a Raft group of its own.
+//! The core's side of the message log, which stores messages for persistent sessions. Each shard of
+//! the log is its own Raft group.
 //!
 //! ```text
-//! KeepMessages -> Shard -> Replica -> openraft -> segment files
-//!                   |                     |
-//!    read <── Journal: which entry holds  ShardMachine: numbers, what was there before
-//!             the message of that number
-//!         TopicIndex: which may have messages to a topic
-//!         Dealer: which node has which message of a group
+//! Append ──> Shard ──> Replica ──> openraft ──> segment files
+//!              ^          |
+//!   reads ─────'          `──> ShardMachine: assigns offsets, maintains the indexes
 //! ```
 //!
-//! The Raft log is where the messages are. A snapshot ends where nobody needs them any more,
-//! and the log is cut there.
+//! Messages are stored only in the Raft log. A snapshot is therefore taken at the oldest entry that
+//! is still needed, not at the newest, and the log is purged up to there.
+//!
+//! - `shards`, `shard`, `machine`, `link`: the Raft groups and their state machine.
+//! - `server`: serves appends and reads.
+//! - `offset_index`, `topic_index`, `filter_set`: find messages by offset and topic.
+//! - `shared`: assigns the messages of shared subscriptions to nodes.
+//! - `retention`: frees space and enforces limits.
+//! - `leader_balance`: spreads shard leadership across the cores.
 
 mod filter_set;
 pub(crate) mod leader_balance;
@@ -25,7 +30,7 @@ pub(crate) mod shared;
 mod topic_index;
 
 pub(crate) use filter_set::FilterSet;
-pub(crate) use link::{ShardLink, addressed};
+pub(crate) use link::{ShardLink, split_shard_number};
 pub(crate) use shard::{BacklogMessage, EntryRange, Shard, ShardStats};
 pub(crate) use shared::delivery_state::GroupDeliveryState;
 pub(crate) use shared::dispatcher::{DeliveryStateHandle, SharedDispatcher};

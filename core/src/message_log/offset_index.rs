@@ -1,59 +1,67 @@
+//! Maps the message offsets of a shard to the Raft log entries that contain them.
+
 use std::collections::{BTreeSet, VecDeque};
 
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::ShardApplied;
 
-/// Which entry of the log holds which messages.
 #[derive(Debug, Default)]
 pub(super) struct OffsetIndex {
-    /// Only those with messages, oldest first.
-    entries: VecDeque<Leaf>,
-    /// Messages in them that nobody gets.
-    void: BTreeSet<Offset>,
+    /// The Raft entries that contain messages, oldest first.
+    entries: VecDeque<IndexEntry>,
+    /// Offsets of messages that are stored in those entries but must not be delivered.
+    discarded: BTreeSet<Offset>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Leaf {
+pub(super) struct IndexEntry {
     pub(super) revision: Revision,
-    /// The number of its first message.
-    pub(super) first: Offset,
+    /// Offset of the entry's first message.
+    pub(super) first_offset: Offset,
 }
 
 impl OffsetIndex {
-    /// `next` is the number after those of the entry.
-    pub(super) fn add(&mut self, revision: Revision, applied: ShardApplied, next: Offset) {
-        let first = applied.first;
-        if first < next {
-            self.entries.push_back(Leaf { revision, first });
-            self.void.extend(applied.void);
+    /// Indexes an applied entry. `next_offset` is the offset after its last message.
+    pub(super) fn add(&mut self, revision: Revision, applied: ShardApplied, next_offset: Offset) {
+        let first_offset = applied.first_offset;
+        if first_offset < next_offset {
+            self.entries.push_back(IndexEntry {
+                revision,
+                first_offset,
+            });
+            self.discarded.extend(applied.discarded);
         }
     }
 
-    /// Nobody asks for what lies before that message any more.
-    pub(super) fn forget_before(&mut self, message: Offset) {
+    /// Drops the entries that lie entirely before `offset`.
+    pub(super) fn trim_before(&mut self, offset: Offset) {
         while let Some(second) = self.entries.get(1)
-            && second.first <= message
+            && second.first_offset <= offset
         {
             self.entries.pop_front();
         }
-        self.void = self.void.split_off(&message);
+        self.discarded = self.discarded.split_off(&offset);
     }
 
-    /// The entry with that message, or the first after it.
-    pub(super) fn find(&self, message: Offset) -> Option<Leaf> {
-        let after = self.entries.partition_point(|leaf| leaf.first <= message);
-        self.entries.get(after.saturating_sub(1)).copied()
+    /// Returns the entry that contains `offset`, or the nearest one if it is out of range.
+    pub(super) fn find(&self, offset: Offset) -> Option<IndexEntry> {
+        let index = self
+            .entries
+            .partition_point(|entry| entry.first_offset <= offset);
+        self.entries.get(index.saturating_sub(1)).copied()
     }
 
-    /// The first entry that has no message before that one, if there is one.
-    pub(super) fn end_before(&self, message: Offset) -> Option<Revision> {
-        let after = self.entries.partition_point(|leaf| leaf.first < message);
-        self.entries.get(after).map(|leaf| leaf.revision)
+    /// Returns the revision of the first entry that starts at or after `offset`.
+    pub(super) fn first_entry_from(&self, offset: Offset) -> Option<Revision> {
+        let index = self
+            .entries
+            .partition_point(|entry| entry.first_offset < offset);
+        self.entries.get(index).map(|entry| entry.revision)
     }
 
-    /// The messages from that one on that nobody gets, in their order.
-    pub(super) fn void_from(&self, message: Offset) -> Vec<Offset> {
-        self.void.range(message..).copied().collect()
+    /// Returns the discarded offsets from `offset` on, in ascending order.
+    pub(super) fn discarded_from(&self, offset: Offset) -> Vec<Offset> {
+        self.discarded.range(offset..).copied().collect()
     }
 }
 
@@ -63,32 +71,32 @@ mod tests {
 
     #[test]
     fn finds_entries_by_their_messages() {
-        let mut journal = OffsetIndex::default();
-        assert_eq!(journal.find(Offset::new(0)), None);
-        // Entries 1 to 5 with as many messages each.
-        let mut next = 0;
+        let mut index = OffsetIndex::default();
+        assert_eq!(index.find(Offset::new(0)), None);
+        // Entry N contains N messages, of which the first is discarded.
+        let mut next_offset = 0;
         for revision in 0..=5 {
             let applied = ShardApplied {
                 outcomes: Vec::new(),
-                first: Offset::new(next),
-                void: vec![Offset::new(next)],
+                first_offset: Offset::new(next_offset),
+                discarded: vec![Offset::new(next_offset)],
             };
-            next += revision;
-            journal.add(Revision::new(revision), applied, Offset::new(next));
+            next_offset += revision;
+            index.add(Revision::new(revision), applied, Offset::new(next_offset));
         }
-        let find = |journal: &OffsetIndex| {
-            [0, 1, 2, 3, 9, 10, 14].map(|message| {
-                let found = journal.find(Offset::new(message));
-                found.map_or(0, |leaf| leaf.revision.get())
+        let find = |index: &OffsetIndex| {
+            [0, 1, 2, 3, 9, 10, 14].map(|offset| {
+                let entry = index.find(Offset::new(offset));
+                entry.map_or(0, |entry| entry.revision.get())
             })
         };
-        assert_eq!(find(&journal), [1, 2, 2, 3, 4, 5, 5]);
-        let end = |message| journal.end_before(Offset::new(message));
-        let ends = [1, 2, 3, 10, 11].map(|message| end(message).map_or(0, Revision::get));
+        assert_eq!(find(&index), [1, 2, 2, 3, 4, 5, 5]);
+        let end = |offset| index.first_entry_from(Offset::new(offset));
+        let ends = [1, 2, 3, 10, 11].map(|offset| end(offset).map_or(0, Revision::get));
         assert_eq!(ends, [2, 3, 3, 5, 0]);
-        journal.forget_before(Offset::new(4));
-        assert_eq!(find(&journal), [3, 3, 3, 3, 4, 5, 5]);
-        let void = journal.void_from(Offset::new(3));
-        assert_eq!(void, [6, 10].map(Offset::new));
+        index.trim_before(Offset::new(4));
+        assert_eq!(find(&index), [3, 3, 3, 3, 4, 5, 5]);
+        let discarded = index.discarded_from(Offset::new(3));
+        assert_eq!(discarded, [6, 10].map(Offset::new));
     }
 }

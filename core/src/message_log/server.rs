@@ -1,4 +1,8 @@
-//! Answers nodes about the message log.
+//! Serves message log requests: appends, reads and shared-subscription fetches. Replicants reach it
+//! by RPC, and a core's own broker through the methods on `CoreNode`.
+//!
+//! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* scans the
+//! backlog of specific sessions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,19 +31,18 @@ use crate::node::core_node::CoreNode;
 use crate::raft::propose::proposer::ProposeError;
 use crate::state::core::Core;
 
-/// How long a question may be held back when there is no news.
-pub(crate) const HOLD: Duration = Duration::from_millis(500);
-/// How long it is looked for messages that a session wants before whoever asks is told how far
-/// that has come.
-pub(crate) const SEARCH: Duration = Duration::from_millis(50);
-/// What one answer is made of.
-const READ_BYTES: usize = 1 << 20;
+/// How long a request is held when there are no new messages.
+pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long one request may scan for matching messages before it returns the offset it has reached.
+pub(crate) const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
+/// Approximate size limit of a tail read.
+const MAX_READ_BYTES: usize = 1 << 20;
 /// A catch-up read returns once it has found this many bytes of messages.
 const CATCH_UP_BYTES: usize = 1 << 18;
 /// A catch-up read admits no further session once it has this many filters or bytes of filters.
 const MAX_CATCH_UP_FILTERS: usize = 16_384;
 const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
-/// Topics come again and again.
+/// Size of the route match cache. Topics tend to repeat within a read.
 const CACHED_TOPICS: usize = 64;
 
 pub(crate) struct LogServer {
@@ -51,25 +54,28 @@ impl LogServer {
         Self { control }
     }
 
-    pub(crate) async fn answer(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
-        let answer = match LogRequest::decode(request) {
+    pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
+        let response = match LogRequest::decode(request) {
             Ok(LogRequest::Propose { shard, request }) => self.propose(from, shard, &request).await,
             Ok(LogRequest::Read(read)) => self.read(from, read).await,
-            Ok(LogRequest::Take(take)) => self.take(from, take).await,
+            Ok(LogRequest::FetchGroup(request)) => self.fetch_group(from, request).await,
             Err(error) => Err(malformed(error)),
         };
-        answer.unwrap_or_else(LogResponse::Refused).encode().into()
+        response
+            .unwrap_or_else(LogResponse::Refused)
+            .encode()
+            .into()
     }
 
     fn shard(&self, number: u8) -> Result<Shard, FeedRefusal> {
         let shard = self.control.shards.get(number);
-        shard.ok_or_else(|| FeedRefusal::Undecided {
-            detail: format!("this core has no shard {number} of the message log yet"),
+        shard.ok_or_else(|| FeedRefusal::Unavailable {
+            detail: format!("message log shard {number} is not open on this core yet"),
         })
     }
 
-    /// Has the leader of the shard write it. Whoever gets no answer asks again, and is answered
-    /// as the first time.
+    /// Relays a request to the shard's leader. Retries are deduplicated and get the original
+    /// outcome.
     async fn propose(
         &self,
         from: &KnownPeer,
@@ -77,8 +83,10 @@ impl LogServer {
         bytes: &[u8],
     ) -> Result<LogResponse, FeedRefusal> {
         let request = wire::decode_request(bytes).map_err(malformed)?;
-        if request.origin != from.life() || !request.commands.iter().all(is_for_nodes) {
-            let detail = String::from("a node has its own messages kept, and no more");
+        if request.origin != from.origin() || !request.commands.iter().all(may_node_propose) {
+            let detail = String::from(
+                "a node may only append messages and release packet IDs, under its own ID",
+            );
             return Err(FeedRefusal::NotAllowed { detail });
         }
         self.check_live(from)?;
@@ -86,17 +94,17 @@ impl LogServer {
         Ok(LogResponse::Proposed { outcome })
     }
 
-    /// A certificate may outlive the membership that it was made for. A node that was given up has
-    /// no routes, and would be told of nothing.
+    /// Checks that the caller's incarnation is up. A certificate can outlive its membership, and a
+    /// node that is marked down has no routes, so its reads would silently skip messages.
     fn check_live(&self, from: &KnownPeer) -> Result<(), FeedRefusal> {
         let is_live = self.control.core.read_stale(|state| {
             let member = state.view().member(from.node);
-            member.is_some_and(|it| it.is_up() && it.incarnation == from.incarnation)
+            member.is_some_and(|member| member.is_up() && member.incarnation == from.incarnation)
         });
         match is_live.value {
             true => Ok(()),
-            false => Err(FeedRefusal::Undecided {
-                detail: String::from("this core does not know of this life of the node"),
+            false => Err(FeedRefusal::Unavailable {
+                detail: String::from("this incarnation of the node is not up in this core's view"),
             }),
         }
     }
@@ -104,80 +112,83 @@ impl LogServer {
     async fn read(&self, from: &KnownPeer, read: LogRead) -> Result<LogResponse, FeedRefusal> {
         self.check_live(from)?;
         let shard = self.shard(read.shard)?;
-        let portion = read_for(&shard, &self.control.core, from.node, &read).await?;
-        // It may have been given up meanwhile, and what was picked was not what it wants.
+        let batch = serve_read(&shard, &self.control.core, from.node, &read).await?;
+        // If the node was marked down during the read, its routes were gone and messages may have
+        // been skipped.
         self.check_live(from)?;
-        Ok(LogResponse::Portion(portion))
+        Ok(LogResponse::Messages(batch))
     }
 
-    /// A node speaks for itself; for others, cores do.
-    async fn take(
+    /// Serves a shared-subscription fetch. Only cores may forward one on behalf of another node.
+    async fn fetch_group(
         &self,
         from: &KnownPeer,
-        take: GroupFetchRequest,
+        request: GroupFetchRequest,
     ) -> Result<LogResponse, FeedRefusal> {
-        let is_passed_on = take.by != from.life();
-        let may_ask = self.control.core.read_stale(|state| {
+        let is_forwarded = request.origin != from.origin();
+        let is_allowed = self.control.core.read_stale(|state| {
             let member = |node| state.view().member(node);
-            let asks = member(take.by.node);
+            let requester = member(request.origin.node);
             let is_core = member(from.node).is_some_and(|member| member.roles.is_core());
-            let is_live =
-                asks.is_some_and(|it| it.is_up() && it.incarnation == take.by.incarnation);
-            is_live && (is_core || !is_passed_on)
+            let is_live = requester.is_some_and(|member| {
+                member.is_up() && member.incarnation == request.origin.incarnation
+            });
+            is_live && (is_core || !is_forwarded)
         });
-        if !may_ask.value {
-            let detail = String::from("this core does not know of that life of the node");
-            return Err(FeedRefusal::Undecided { detail });
+        if !is_allowed.value {
+            let detail = String::from("the requesting incarnation is not up in this core's view");
+            return Err(FeedRefusal::Unavailable { detail });
         }
-        let shard = self.shard(take.wish.shard)?;
-        fetch::take(&self.control, &shard, take, is_passed_on).await
+        let shard = self.shard(request.fetch.shard)?;
+        fetch::serve(&self.control, &shard, request, is_forwarded).await
     }
 }
 
 /// Serves a tail read or a catch-up read for `node`.
-async fn read_for(
+async fn serve_read(
     shard: &Shard,
     core: &Core,
     node: NodeId,
     read: &LogRead,
 ) -> Result<MessageBatch, FeedRefusal> {
     if read.from == LogRead::END {
-        return Ok(MessageBatch::nothing(shard.end()));
+        return Ok(MessageBatch::empty(shard.end_offset()));
     }
-    let until = Instant::now() + HOLD;
-    // What is wanted has to be known here, or something would be missed.
+    let deadline = Instant::now() + LONG_POLL_TIMEOUT;
+    // Wait until this core has applied the reader's subscriptions, or messages would be skipped.
     let mut applied = core.watch_applied();
-    let is_known = applied.wait_for(|applied| *applied > read.known.get());
-    let is_known = tokio::time::timeout_at(until, is_known);
-    let is_known = matches!(is_known.await, Ok(Ok(_)));
-    if !is_known {
-        return Ok(MessageBatch::nothing(read.from));
+    let caught_up = applied.wait_for(|applied| *applied > read.min_revision.get());
+    let caught_up = tokio::time::timeout_at(deadline, caught_up);
+    let caught_up = matches!(caught_up.await, Ok(Ok(_)));
+    if !caught_up {
+        return Ok(MessageBatch::empty(read.from));
     }
     if !read.sessions.is_empty() {
-        return catch_up(shard, core, node, &read.sessions, until).await;
+        return catch_up(shard, core, node, &read.sessions, deadline).await;
     }
     let mut cache = MatchCache::new(CACHED_TOPICS);
-    // What this node's own clients want, its view does not say: they look for themselves.
-    let is_own = node == core.node();
-    let mut pick = |stretch: &EntryRange| {
-        let picked = core.read_stale(|state| {
+    // The view has no routes for the local node, so it gets every message and its broker filters
+    // them.
+    let is_local = node == core.node();
+    let mut select = |entries: &EntryRange| {
+        let selected = core.read_stale(|state| {
             let view = state.view();
-            stretch.pick(state.revision(), READ_BYTES, |topic| {
-                let is_reader = |target: Target<'_>| target == Target::Reader(node);
-                is_own
+            entries.select(state.revision(), MAX_READ_BYTES, |topic| {
+                let is_reader = |target: Target<'_>| target == Target::LogReader(node);
+                is_local
                     || view
                         .cached_targets(topic, &mut cache, is_reader)
                         .contains(&true)
             })
         });
-        picked.value
+        selected.value
     };
-    let until = if read.is_urgent {
+    let deadline = if read.no_wait {
         Instant::now()
     } else {
-        until
+        deadline
     };
-    follow(shard, core, read.from, until, &mut pick).await
+    tail(shard, core, read.from, deadline, &mut select).await
 }
 
 /// Scans the shard once for several sessions. If the scan cannot advance, waits for a new entry
@@ -187,27 +198,31 @@ async fn catch_up(
     core: &Core,
     node: NodeId,
     sessions: &[(ClientId, Offset)],
-    until: Instant,
+    deadline: Instant,
 ) -> Result<MessageBatch, FeedRefusal> {
     if sessions.len() > LogRead::MAX_SESSIONS || !sessions.is_sorted_by_key(|(_, offset)| offset) {
         return Err(malformed(
             "catch-up read has too many sessions or unsorted offsets",
         ));
     }
-    let (mut written, mut known) = (shard.replica.watch_applied(), core.watch_applied());
-    written.borrow_and_update();
-    known.borrow_and_update();
+    let (mut shard_applied, mut state_applied) =
+        (shard.replica.watch_applied(), core.watch_applied());
+    shard_applied.borrow_and_update();
+    state_applied.borrow_and_update();
     let (mut from, mut filters, mut skipped) = (None, Vec::new(), Vec::new());
     // The filters are valid as of this revision, so the scan stops at messages routed later.
     let revision = core.read_stale(|state| {
         let mut bytes = 0;
         for (index, (client, offset)) in (0..).zip(sessions) {
-            let has_room =
+            let has_capacity =
                 filters.len() < MAX_CATCH_UP_FILTERS && bytes < MAX_CATCH_UP_FILTER_BYTES;
-            if has_room && let Some(own) = state.logged_filters(node, client) {
+            if has_capacity && let Some(session_filters) = state.logged_filters(node, client) {
                 from.get_or_insert(*offset);
-                bytes += own.iter().map(|it| it.pattern().len()).sum::<usize>();
-                filters.extend(own.into_iter().map(|filter| (filter, *offset)));
+                bytes += session_filters
+                    .iter()
+                    .map(|filter| filter.pattern().len())
+                    .sum::<usize>();
+                filters.extend(session_filters.into_iter().map(|filter| (filter, *offset)));
             } else {
                 skipped.push(index);
             }
@@ -217,122 +232,139 @@ async fn catch_up(
     let from = from.ok_or_else(|| FeedRefusal::NotAllowed {
         detail: String::from("the node owns none of the requested sessions"),
     })?;
-    let mut wanted = FilterSet::from_offsets(&filters);
-    let deadline = Instant::now() + SEARCH;
-    let scan = shard.collect(from, revision.value, &mut wanted, CATCH_UP_BYTES, deadline);
-    let mut portion = scan.await.map_err(unreadable)?;
-    portion.skipped = skipped;
-    if portion.next > from {
-        return Ok(portion);
+    let mut filter_set = FilterSet::from_offsets(&filters);
+    let scan_deadline = Instant::now() + SCAN_TIME_LIMIT;
+    let scan = shard.collect(
+        from,
+        revision.value,
+        &mut filter_set,
+        CATCH_UP_BYTES,
+        scan_deadline,
+    );
+    let mut batch = scan.await.map_err(read_failed)?;
+    batch.skipped = skipped;
+    if batch.next > from {
+        return Ok(batch);
     }
     tokio::select! {
-        () = tokio::time::sleep_until(until) => {}
-        Ok(()) = written.changed() => {}
-        Ok(()) = known.changed() => {}
+        () = tokio::time::sleep_until(deadline) => {}
+        Ok(()) = shard_applied.changed() => {}
+        Ok(()) = state_applied.changed() => {}
     }
-    Ok(portion)
+    Ok(batch)
 }
 
-type Pick<'a> = &'a mut (dyn FnMut(&EntryRange) -> Result<MessageBatch, StoreError> + Send);
+/// Selects the messages that a reader needs from a range of entries.
+type Selector<'a> = &'a mut (dyn FnMut(&EntryRange) -> Result<MessageBatch, StoreError> + Send);
 
-/// Returns when there is something that was picked, or the time has come.
-async fn follow(
+/// Reads from `from` until `select` yields messages or the deadline passes.
+async fn tail(
     shard: &Shard,
     core: &Core,
     mut from: Offset,
-    until: Instant,
-    pick: Pick<'_>,
+    deadline: Instant,
+    select: Selector<'_>,
 ) -> Result<MessageBatch, FeedRefusal> {
-    let (mut written, mut known) = (shard.replica.watch_applied(), core.watch_applied());
+    let (mut shard_applied, mut state_applied) =
+        (shard.replica.watch_applied(), core.watch_applied());
     loop {
-        written.borrow_and_update();
-        known.borrow_and_update();
-        let stretch = shard.read(from, READ_BYTES).map_err(unreadable)?;
-        let picked = stretch.map(|stretch| pick(&stretch)).transpose();
-        if let Some(portion) = picked.map_err(unreadable)? {
-            if !portion.is_empty() || Instant::now() >= until {
-                return Ok(portion);
+        shard_applied.borrow_and_update();
+        state_applied.borrow_and_update();
+        let entries = shard.read(from, MAX_READ_BYTES).map_err(read_failed)?;
+        let selected = entries.map(|entries| select(&entries)).transpose();
+        if let Some(batch) = selected.map_err(read_failed)? {
+            if !batch.is_empty() || Instant::now() >= deadline {
+                return Ok(batch);
             }
-            if portion.next > from {
-                from = portion.next;
-                // Others have their turn: there may be much that nobody here wants.
+            if batch.next > from {
+                from = batch.next;
+                // A long run of unwanted messages must not starve other tasks.
                 tokio::task::yield_now().await;
                 continue;
             }
         }
         tokio::select! {
             biased;
-            () = tokio::time::sleep_until(until) => return Ok(MessageBatch::nothing(from)),
-            Ok(()) = written.changed() => {}
-            Ok(()) = known.changed() => {}
-            else => return Ok(MessageBatch::nothing(from)),
+            () = tokio::time::sleep_until(deadline) => return Ok(MessageBatch::empty(from)),
+            Ok(()) = shard_applied.changed() => {}
+            Ok(()) = state_applied.changed() => {}
+            else => return Ok(MessageBatch::empty(from)),
         }
     }
 }
 
-/// For a core that serves clients itself.
+/// Message log access for a core that also serves MQTT clients.
 impl CoreNode {
-    /// Has the commands written to the shard in order, exactly once, however long it takes.
+    /// Commits the commands to a shard, in order and exactly once. Retries without a time limit.
     pub async fn write_log(
         &self,
         shard: u8,
         commands: Vec<Command>,
     ) -> Result<Replies, ProposeError> {
-        let life = self.inner.life().ok_or(ProposeError::Stopped)?;
-        let shard = life.shards.wait_for(shard).await;
+        let incarnation = self.inner.active_member().ok_or(ProposeError::Stopped)?;
+        let shard = incarnation.shards.wait_for(shard).await;
         let shard = shard.ok_or(ProposeError::Stopped)?;
         shard.replica.propose(commands).await
     }
 
-    /// What has come to a shard that clients of this node want.
+    /// Reads the messages of a shard for this node's clients.
     pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
-        let (life, shard) = self.shard_of_life(read.shard).await?;
-        read_for(&shard, &life.core, life.node, &read).await
+        let (incarnation, shard) = self.active_shard(read.shard).await?;
+        serve_read(&shard, &incarnation.core, incarnation.node, &read).await
     }
 
-    /// What there is for the members that a group has at this node.
-    pub async fn take_for_group(&self, wish: GroupFetch) -> Result<Assignment, FeedRefusal> {
-        let (life, shard) = self.shard_of_life(wish.shard).await?;
-        let by = shard.replica.group().origin();
-        let take = GroupFetchRequest { by, wish };
-        match fetch::take(&life.control, &shard, take, false).await? {
-            LogResponse::Dealt(dealt) => Ok(dealt),
+    /// Fetches messages for this node's members of a shared subscription.
+    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
+        let (incarnation, shard) = self.active_shard(fetch.shard).await?;
+        let origin = shard.replica.group().origin();
+        let request = GroupFetchRequest { origin, fetch };
+        match fetch::serve(&incarnation.control, &shard, request, false).await? {
+            LogResponse::Assigned(assignment) => Ok(assignment),
             LogResponse::Refused(refusal) => Err(refusal),
-            LogResponse::Proposed { .. } | LogResponse::Portion(_) => {
-                let detail = String::from("the leader answered something else");
-                Err(FeedRefusal::Undecided { detail })
+            LogResponse::Proposed { .. } | LogResponse::Messages(_) => {
+                let detail = String::from("unexpected response from the shard leader");
+                Err(FeedRefusal::Unavailable { detail })
             }
         }
     }
 
-    /// All that has come to a shard from that message on.
-    pub async fn read_whole_log(
+    /// Reads a shard from offset `from`, regardless of topic.
+    pub async fn read_log_unfiltered(
         &self,
         shard: u8,
         from: Offset,
     ) -> Result<MessageBatch, FeedRefusal> {
-        let (life, shard) = self.shard_of_life(shard).await?;
-        let all = Revision::new(u64::MAX);
-        let mut pick = |stretch: &EntryRange| stretch.pick(all, READ_BYTES, |_| true);
-        follow(&shard, &life.core, from, Instant::now() + HOLD, &mut pick).await
+        let (incarnation, shard) = self.active_shard(shard).await?;
+        let max_revision = Revision::new(u64::MAX);
+        let mut select =
+            |entries: &EntryRange| entries.select(max_revision, MAX_READ_BYTES, |_| true);
+        tail(
+            &shard,
+            &incarnation.core,
+            from,
+            Instant::now() + LONG_POLL_TIMEOUT,
+            &mut select,
+        )
+        .await
     }
 
-    async fn shard_of_life(&self, shard: u8) -> Result<(Arc<ActiveMember>, Shard), FeedRefusal> {
-        let nowhere = || FeedRefusal::Undecided {
-            detail: String::from("this node is in no cluster with such a log"),
+    async fn active_shard(&self, shard: u8) -> Result<(Arc<ActiveMember>, Shard), FeedRefusal> {
+        let unavailable = || FeedRefusal::Unavailable {
+            detail: String::from("this node is not in a cluster, or the shard does not exist"),
         };
-        let life = self.inner.life().ok_or_else(nowhere)?;
-        let shard = life.shards.wait_for(shard).await.ok_or_else(nowhere)?;
-        Ok((life, shard))
+        let incarnation = self.inner.active_member().ok_or_else(unavailable)?;
+        let shard = incarnation
+            .shards
+            .wait_for(shard)
+            .await
+            .ok_or_else(unavailable)?;
+        Ok((incarnation, shard))
     }
 }
 
-/// What a node may ask of a shard.
-const fn is_for_nodes(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::KeepMessages { .. } | Command::ReleaseIds { .. }
-    )
+/// Whether nodes may propose the command to a shard. Other commands are reserved for its leader.
+const fn may_node_propose(command: &Command) -> bool {
+    matches!(command, Command::Append { .. } | Command::ReleaseIds { .. })
 }
 
 fn malformed(error: impl ToString) -> FeedRefusal {
@@ -341,8 +373,8 @@ fn malformed(error: impl ToString) -> FeedRefusal {
     }
 }
 
-pub(crate) fn unreadable(error: StoreError) -> FeedRefusal {
-    FeedRefusal::Undecided {
+pub(crate) fn read_failed(error: StoreError) -> FeedRefusal {
+    FeedRefusal::Unavailable {
         detail: error.to_string(),
     }
 }

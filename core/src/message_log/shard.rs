@@ -1,3 +1,10 @@
+//! One shard of the message log on this core: its Raft replica, and the reads and scans over its
+//! entries.
+//!
+//! Each message carries the cluster revision that its publisher's node had applied. Scans take the
+//! `revision` at which their filters were read and stop at the first message with a later one,
+//! since that may match a subscription they do not know of.
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
@@ -28,66 +35,67 @@ use crate::raft::types::TypeConfig;
 use crate::state::clock::WallClock;
 use crate::state::core::StartError;
 
-/// Cores whose slots are below it take turns in being the first to stand for election, so that
-/// the shards have different leaders.
-const TURNS: u32 = 3;
+/// Election slots below this number are rotated by the shard number, so that different shards tend
+/// to elect different leaders.
+const ROTATED_ELECTION_SLOTS: u32 = 3;
 
-/// What followers and readers are behind is more often than not in memory.
+/// Size of the entry cache, meant to serve followers and readers that lag slightly from memory.
 const CACHE_BYTES: usize = 8 << 20;
-/// What is read at a time for who may want little of it, and what he gets.
-const SEARCHED_BYTES: usize = 1 << 18;
-const PICKED_BYTES: usize = 1 << 20;
+/// Bytes of entries that a scan reads from the log at a time.
+const SCAN_READ_BYTES: usize = 1 << 18;
+const MAX_SCAN_RESULT_BYTES: usize = 1 << 20;
 
-/// One shard on this core. A handle; clones share it.
+/// A cloneable handle to one shard on this core.
 pub(crate) struct Shard {
     pub(crate) number: u8,
     pub(crate) replica: Replica,
-    pub(crate) dealer: Arc<SharedDispatcher>,
+    pub(crate) dispatcher: Arc<SharedDispatcher>,
     machine: Arc<RwLock<ShardMachine>>,
-    /// None after the end.
+    /// `None` after shutdown.
     log: Arc<Mutex<Option<LogReader<TypeConfig>>>>,
 }
 
-/// What a shard has.
+/// The inputs for deciding how far to trim a shard.
 #[derive(Debug)]
 pub(crate) struct ShardStats {
-    /// Nobody needs the messages before it.
-    pub(crate) free: Offset,
+    /// Messages before this offset have been trimmed.
+    pub(crate) trim_offset: Offset,
+    /// The offset that the next message will get.
     pub(crate) end: Offset,
-    /// The messages from it on are no more than may be kept.
-    pub(crate) first_within: Offset,
-    /// The messages before it are older than they may be.
-    pub(crate) first_young: Offset,
-    /// Those that it remembers requests of.
+    /// Trimming to this offset satisfies the size limit.
+    pub(crate) size_cutoff: Offset,
+    /// Messages before this offset exceed the age limit.
+    pub(crate) age_cutoff: Offset,
+    /// Nodes for which the shard holds request deduplication state.
     pub(crate) nodes: Vec<NodeId>,
-    /// The sessions that messages of QoS 2 have come from.
+    /// Sessions for which the shard holds QoS 2 deduplication state.
     pub(crate) publishers: BTreeSet<SessionId>,
 }
 
-/// A message that somebody wants and has not got.
+/// A message in a session's backlog, without its content. Ordered by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BacklogMessage {
-    /// When it came.
+    /// When the message was appended.
     pub(crate) time: Timestamp,
-    pub(crate) number: Offset,
+    pub(crate) offset: Offset,
     pub(crate) bytes: u64,
 }
 
-/// Some entries of the log, read back.
+/// Consecutive entries read from the shard's Raft log.
 #[derive(Debug)]
 pub(crate) struct EntryRange {
-    /// The number of the first message in them.
-    first: Offset,
-    /// Nobody asks for those before it.
+    /// Offset of the first message in `entries`.
+    first_offset: Offset,
+    /// Messages before this offset are skipped.
     from: Offset,
-    /// Those that nobody gets.
-    void: Vec<Offset>,
-    /// Packed, by their revisions.
+    /// Offsets of messages that must not be delivered, in ascending order.
+    discarded: Vec<Offset>,
+    /// The revision and encoded payload of each entry.
     entries: Vec<(u64, Bytes)>,
 }
 
 impl Shard {
-    /// `config` is that of the core.
+    /// Starts the shard's Raft replica, with a configuration derived from the core's `config`.
     pub(crate) async fn start(
         number: u8,
         mut config: CoreConfig,
@@ -96,274 +104,292 @@ impl Shard {
         link: Arc<dyn Link>,
         clock: Arc<dyn WallClock>,
     ) -> Result<Self, StartError> {
-        if config.election_slot < TURNS {
-            config.election_slot = (config.election_slot + u32::from(number)) % TURNS;
+        if config.election_slot < ROTATED_ELECTION_SLOTS {
+            config.election_slot =
+                (config.election_slot + u32::from(number)) % ROTATED_ELECTION_SLOTS;
         }
         config.store.cache_bytes = CACHE_BYTES;
-        let own_batches = Arc::new(BatchCache::new(config.limits.entries_in_flight));
-        let machine = ShardMachine::new(Arc::clone(&own_batches));
+        let batch_cache = Arc::new(BatchCache::new(config.limits.entries_in_flight));
+        let machine = ShardMachine::new(Arc::clone(&batch_cache));
         let applied = machine.watch_applied();
         let machine = Arc::new(RwLock::new(machine));
-        let timed = Arc::clone(&machine);
-        let subject = ReplicaState {
+        let clock_machine = Arc::clone(&machine);
+        let replica_state = ReplicaState {
             machine: Arc::clone(&machine),
-            own_batches,
+            batch_cache,
             applied: applied.clone(),
-            time: Box::new(move || machine::read(&timed).state().time()),
-            check: || Box::<ShardChunkValidator>::default(),
+            state_time: Box::new(move || machine::read(&clock_machine).state().time()),
+            new_validator: || Box::<ShardChunkValidator>::default(),
         };
         let link = Arc::new(ShardLink { number, link });
-        let mut opening = ReplicaBuilder::open(config, subject, engine, io, link, clock).await?;
-        let cutting = purge::run(Arc::clone(opening.group()), Arc::clone(&machine), applied);
-        opening.spawn("cutting of the log", cutting);
+        let mut builder =
+            ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
+        let purge_task = purge::run(Arc::clone(builder.group()), Arc::clone(&machine), applied);
+        builder.spawn("shard log purge", purge_task);
         Ok(Self {
             number,
-            dealer: Arc::default(),
+            dispatcher: Arc::default(),
             machine,
-            log: Arc::new(Mutex::new(Some(opening.log()))),
-            replica: opening.run(),
+            log: Arc::new(Mutex::new(Some(builder.log()))),
+            replica: builder.run(),
         })
     }
 
-    /// Returns when all its tasks have ended and its files are let go of.
+    /// Returns once the shard's tasks have stopped and its files are closed.
     pub(crate) async fn shutdown(&self) {
-        self.log().take();
+        self.lock_log().take();
         self.replica.shutdown().await;
     }
 
-    fn log(&self) -> MutexGuard<'_, Option<LogReader<TypeConfig>>> {
+    fn lock_log(&self) -> MutexGuard<'_, Option<LogReader<TypeConfig>>> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Equal on all cores that have come as far.
+    /// The chain hash and state digest, which are equal on all cores at the same revision.
     #[cfg(test)]
     pub(crate) fn digests(&self) -> (Digest, Digest) {
         let machine = machine::read(&self.machine);
-        (machine.state().chain(), machine.state().digest())
+        (machine.state().chain_hash(), machine.state().digest())
     }
 
-    /// The number of the message that comes next, as far as this core knows.
-    pub(crate) fn end(&self) -> Offset {
-        machine::read(&self.machine).state().next_message()
+    /// The offset after the last message that this core has applied.
+    pub(crate) fn end_offset(&self) -> Offset {
+        machine::read(&self.machine).state().next_offset()
     }
 
-    /// Nobody can have the messages before it.
-    pub(crate) fn free_before(&self) -> Offset {
-        machine::read(&self.machine).state().free_before()
+    /// The offset before which messages are no longer readable.
+    pub(crate) fn trim_offset(&self) -> Offset {
+        machine::read(&self.machine).state().trim_offset()
     }
 
-    /// The messages that somebody may need.
-    pub(crate) fn held(&self) -> Range<Offset> {
+    /// The offsets that have not been trimmed.
+    pub(crate) fn retained(&self) -> Range<Offset> {
         let machine = machine::read(&self.machine);
-        machine.state().free_before()..machine.state().next_message()
+        machine.state().trim_offset()..machine.state().next_offset()
     }
 
-    pub(crate) fn held_bytes(&self) -> u64 {
-        machine::read(&self.machine).held_bytes()
+    pub(crate) fn retained_bytes(&self) -> u64 {
+        machine::read(&self.machine).retained_bytes()
     }
 
-    /// What somebody has to look at who wants to know what is not needed any more.
-    pub(crate) fn holdings(&self, limit_bytes: u64, since: Timestamp) -> ShardStats {
+    pub(crate) fn stats(&self, max_bytes: u64, oldest_allowed: Timestamp) -> ShardStats {
         let machine = machine::read(&self.machine);
         let state = machine.state();
         ShardStats {
-            free: state.free_before(),
-            end: state.next_message(),
-            first_within: machine.first_within(limit_bytes),
-            first_young: machine.first_since(since),
+            trim_offset: state.trim_offset(),
+            end: state.next_offset(),
+            size_cutoff: machine.size_cutoff(max_bytes),
+            age_cutoff: machine.age_cutoff(oldest_allowed),
             nodes: state.nodes().collect(),
             publishers: state.publishers().collect(),
         }
     }
 
-    /// Entries with the messages from that one on, one at least, and no more than weigh so much.
-    /// None if this core has none yet.
+    /// Reads the entries from the one that contains offset `from`: at least one, and otherwise at
+    /// most `max_bytes`. Returns `None` if this core has no such entry yet.
     pub(crate) fn read(
         &self,
         from: Offset,
-        limit_bytes: usize,
+        max_bytes: usize,
     ) -> Result<Option<EntryRange>, StoreError> {
-        self.read_within(from..Offset::LAST, limit_bytes)
+        self.read_within(from..Offset::MAX, max_bytes)
     }
 
-    /// The same, without entries that have none of those messages.
+    /// Like [`Self::read`], but omits entries that start after `range`.
     fn read_within(
         &self,
         range: Range<Offset>,
-        limit_bytes: usize,
+        max_bytes: usize,
     ) -> Result<Option<EntryRange>, StoreError> {
-        let (from, leaf, end, void) = {
+        let (from, first_entry, end, discarded) = {
             let machine = machine::read(&self.machine);
-            let (state, journal) = (machine.state(), machine.journal());
-            // It is not known any more which of the others are void.
-            let from = range.start.max(state.free_before());
-            let leaf = journal.find(from).filter(|_| from < state.next_message());
-            let Some(leaf) = leaf else {
+            let (state, offsets) = (machine.state(), machine.offsets());
+            // The index no longer records which of the trimmed messages were discarded.
+            let from = range.start.max(state.trim_offset());
+            let first_entry = offsets.find(from).filter(|_| from < state.next_offset());
+            let Some(first_entry) = first_entry else {
                 return Ok(None);
             };
-            let end = journal.end_before(range.end);
+            let end = offsets.first_entry_from(range.end);
             let end = end.unwrap_or_else(|| state.revision().next());
-            (from, leaf, end, journal.void_from(leaf.first))
+            (
+                from,
+                first_entry,
+                end,
+                offsets.discarded_from(first_entry.first_offset),
+            )
         };
-        let log = self.log().clone().ok_or(StoreError::Stopped)?;
-        let entries = log.payloads(leaf.revision.get(), end.get(), limit_bytes)?;
-        let first = leaf.first;
+        let log = self.lock_log().clone().ok_or(StoreError::Stopped)?;
+        let entries = log.payloads(first_entry.revision.get(), end.get(), max_bytes)?;
+        let first_offset = first_entry.first_offset;
         Ok((!entries.is_empty()).then_some(EntryRange {
-            first,
+            first_offset,
             from,
-            void,
+            discarded,
             entries,
         }))
     }
 
-    /// The first messages from that one on that are wanted, what is wanted being that as of the
-    /// entry `known`. With none, it says how far it is sure of that, which `until` may end.
+    /// Scans from `from` until it finds messages that match `filters`. If it finds none by
+    /// `deadline`, the empty batch tells where to resume.
     pub(crate) async fn search(
         &self,
         from: Offset,
-        known: Revision,
-        wanted: &mut FilterSet,
-        until: Instant,
+        revision: Revision,
+        filters: &mut FilterSet,
+        deadline: Instant,
     ) -> Result<MessageBatch, StoreError> {
-        self.collect(from, known, wanted, 1, until).await
+        self.collect(from, revision, filters, 1, deadline).await
     }
 
     /// Like [`Self::search`], but continues until it has found `min_bytes` of messages.
     pub(crate) async fn collect(
         &self,
         from: Offset,
-        known: Revision,
-        wanted: &mut FilterSet,
+        revision: Revision,
+        filters: &mut FilterSet,
         min_bytes: usize,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<MessageBatch, StoreError> {
-        let (mut picked, mut next) = (MessageBatchWriter::default(), from);
+        let (mut batch, mut next) = (MessageBatchWriter::default(), from);
         loop {
-            let range = self.next_wanted(next, known, wanted);
+            let range = self.next_candidates(next, revision, filters);
             next = range.start;
-            let Some(stretch) = self.read_within(range, SEARCHED_BYTES)? else {
-                return Ok(picked.finish(next));
+            let Some(entries) = self.read_within(range, SCAN_READ_BYTES)? else {
+                return Ok(batch.finish(next));
             };
-            let end = stretch.visit(known, |found| {
-                let has_room = picked.len() < PICKED_BYTES;
-                if has_room && wanted.has_message(&found) {
-                    picked.add(&found);
+            let end = entries.visit(revision, |message| {
+                let has_capacity = batch.len() < MAX_SCAN_RESULT_BYTES;
+                if has_capacity && filters.matches(&message) {
+                    batch.add(&message);
                 }
-                has_room
+                has_capacity
             })?;
-            if end <= next || picked.len() >= min_bytes || Instant::now() >= until {
-                return Ok(picked.finish(next.max(end)));
+            if end <= next || batch.len() >= min_bytes || Instant::now() >= deadline {
+                return Ok(batch.finish(next.max(end)));
             }
             next = end;
             tokio::task::yield_now().await;
         }
     }
 
-    /// The same, for who wants to know only how many there are: no more than `most`, and which
-    /// message comes after them.
-    pub(crate) async fn count(
+    /// Lists up to `max_messages` matching messages without copying their content, and returns the
+    /// offset at which to resume.
+    pub(crate) async fn scan_backlog(
         &self,
         from: Offset,
-        known: Revision,
-        wanted: &mut FilterSet,
-        (most, until): (usize, Instant),
+        revision: Revision,
+        filters: &mut FilterSet,
+        (max_messages, deadline): (usize, Instant),
     ) -> Result<(Vec<BacklogMessage>, Offset), StoreError> {
-        let (mut waiting, mut next) = (Vec::new(), from);
+        let (mut backlog, mut next) = (Vec::new(), from);
         loop {
-            let range = self.next_wanted(next, known, wanted);
+            let range = self.next_candidates(next, revision, filters);
             next = range.start;
-            let Some(stretch) = self.read_within(range, SEARCHED_BYTES)? else {
-                return Ok((waiting, next));
+            let Some(entries) = self.read_within(range, SCAN_READ_BYTES)? else {
+                return Ok((backlog, next));
             };
-            let end = stretch.visit(known, |found| {
-                if waiting.len() >= most {
+            let end = entries.visit(revision, |message| {
+                if backlog.len() >= max_messages {
                     return false;
                 }
-                if wanted.has_message(&found) {
-                    waiting.push(BacklogMessage {
-                        time: found.time,
-                        number: found.number,
-                        bytes: (found.topic.len() + found.rest.len()) as u64,
+                if filters.matches(&message) {
+                    backlog.push(BacklogMessage {
+                        time: message.time,
+                        offset: message.offset,
+                        bytes: (message.topic.len() + message.body.len()) as u64,
                     });
                 }
                 true
             })?;
-            let is_last = end <= next || waiting.len() >= most || Instant::now() >= until;
+            let is_finished =
+                end <= next || backlog.len() >= max_messages || Instant::now() >= deadline;
             next = next.max(end);
-            if is_last {
-                return Ok((waiting, next));
+            if is_finished {
+                return Ok((backlog, next));
             }
             tokio::task::yield_now().await;
         }
     }
 
-    fn next_wanted(&self, from: Offset, known: Revision, wanted: &FilterSet) -> Range<Offset> {
+    /// The next offsets that may match `filters`, according to the topic index.
+    fn next_candidates(
+        &self,
+        from: Offset,
+        revision: Revision,
+        filters: &FilterSet,
+    ) -> Range<Offset> {
         let machine = machine::read(&self.machine);
-        let found = machine.topics().find(from, known, &wanted.sought);
-        found.unwrap_or_else(|| machine.state().next_message().max(from)..Offset::LAST)
+        let range = machine.topics().find(from, revision, &filters.terms);
+        range.unwrap_or_else(|| machine.state().next_offset().max(from)..Offset::MAX)
     }
 
-    /// What another core has to say to this shard.
+    /// Handles a Raft RPC from this shard's replica on another core.
     pub(crate) async fn handle(&self, from: NodeId, request: Bytes) -> Bytes {
         self.replica.handle(from, request).await
     }
 }
 
 impl EntryRange {
-    /// Those messages whose topics are wanted, up to the first for which a node had to know more
-    /// than `known`, and not many more than `limit_bytes`.
-    pub(crate) fn pick(
+    /// Collects about `max_bytes` of messages with matching topics, stopping at the first that was
+    /// routed after `revision`.
+    pub(crate) fn select(
         &self,
-        known: Revision,
-        limit_bytes: usize,
-        mut wants: impl FnMut(&str) -> bool,
+        revision: Revision,
+        max_bytes: usize,
+        mut matches_topic: impl FnMut(&str) -> bool,
     ) -> Result<MessageBatch, StoreError> {
-        let mut picked = MessageBatchWriter::default();
-        let next = self.visit(known, |found| {
-            if picked.len() >= limit_bytes {
+        let mut selected = MessageBatchWriter::default();
+        let next = self.visit(revision, |message| {
+            if selected.len() >= max_bytes {
                 return false;
             }
-            if wants(found.topic) {
-                picked.add(&found);
+            if matches_topic(message.topic) {
+                selected.add(&message);
             }
             true
         })?;
-        Ok(picked.finish(next))
+        Ok(selected.finish(next))
     }
 
-    /// Shows the messages one after the other, up to the first for which a node had to know more
-    /// than `known`, or that `take` does not take. Says which one comes after them.
+    /// Passes each deliverable message to `visitor`, until it returns `false` or a message was
+    /// routed after `revision`. Returns the offset of the first message not consumed.
     fn visit(
         &self,
-        known: Revision,
-        mut take: impl FnMut(FetchedMessage<'_>) -> bool,
+        revision: Revision,
+        mut visitor: impl FnMut(FetchedMessage<'_>) -> bool,
     ) -> Result<Offset, StoreError> {
-        let mut number = self.first;
+        let mut offset = self.first_offset;
         for (index, payload) in &self.entries {
             let batch = wire::decode_batch(payload)
                 .map_err(|error| StoreError::corrupt(format!("log entry {index}"), error))?;
             let requests = batch.requests.iter();
             for command in requests.flat_map(|request| &request.commands) {
-                let Command::KeepMessages { view, messages } = command else {
+                let Command::Append {
+                    view_revision,
+                    messages,
+                } = command
+                else {
                     continue;
                 };
                 for message in read_messages(messages).flatten() {
-                    let found = FetchedMessage {
-                        number,
-                        view: *view,
+                    let fetched = FetchedMessage {
+                        offset,
+                        view_revision: *view_revision,
                         time: batch.time,
                         topic: message.topic,
-                        rest: message.rest,
+                        body: message.body,
                     };
-                    let is_there = number >= self.from && self.void.binary_search(&number).is_err();
-                    if is_there && (*view > known || !take(found)) {
-                        return Ok(number);
+                    let is_deliverable =
+                        offset >= self.from && self.discarded.binary_search(&offset).is_err();
+                    if is_deliverable && (*view_revision > revision || !visitor(fetched)) {
+                        return Ok(offset);
                     }
-                    number = number.next();
+                    offset = offset.next();
                 }
             }
         }
-        Ok(number)
+        Ok(offset)
     }
 }
 
@@ -372,7 +398,7 @@ impl Clone for Shard {
         Self {
             number: self.number,
             replica: self.replica.clone(),
-            dealer: Arc::clone(&self.dealer),
+            dispatcher: Arc::clone(&self.dispatcher),
             machine: Arc::clone(&self.machine),
             log: Arc::clone(&self.log),
         }

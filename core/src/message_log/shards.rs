@@ -1,5 +1,5 @@
-//! A core's part in the message log. It begins when the state says how many shards there are,
-//! and each of them has a Raft group that follows the members like the cluster's own.
+//! Opens and runs all message log shards of a core, once the cluster state specifies their number.
+//! Each shard is a Raft group whose membership follows the cluster's member table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,21 +18,22 @@ use crate::membership::reconciler::{self, ReconciledGroup};
 use crate::message_log::leader_balance;
 use crate::message_log::retention::trim;
 use crate::message_log::shared::fetch;
-use crate::message_log::{Shard, addressed};
+use crate::message_log::{Shard, split_shard_number};
 use crate::metrics::Role;
 use crate::node::active_member::ActiveMember;
-use crate::node::core_node::{Inner, NodeContext};
+use crate::node::core_node::{NodeContext, NodeInner};
 use crate::node::error::NodeError;
 use crate::raft::membership::{self, FormError};
 use crate::raft::wire::message::{PeerResponse, Refusal};
 
-/// Those that this core has, by their numbers. None before they are open.
+/// The shards on this core, indexed by shard number. Empty until all are open.
 pub(crate) struct Shards {
     open: watch::Sender<Vec<Shard>>,
-    /// No more are to be opened.
-    is_over: watch::Sender<bool>,
-    opening: Mutex<()>,
-    /// Messages that this core has had sessions lose, since too much waited for their clients.
+    /// Set on shutdown, after which no shards are opened.
+    is_closed: watch::Sender<bool>,
+    /// Held while shards are being opened, so that shutdown waits for that to finish.
+    open_lock: Mutex<()>,
+    /// Messages that this core has dropped from session backlogs to enforce retention limits.
     pub(crate) dropped: AtomicU64,
 }
 
@@ -40,8 +41,8 @@ impl Shards {
     pub(crate) fn new() -> Self {
         Self {
             open: watch::Sender::new(Vec::new()),
-            is_over: watch::Sender::new(false),
-            opening: Mutex::new(()),
+            is_closed: watch::Sender::new(false),
+            open_lock: Mutex::new(()),
             dropped: AtomicU64::new(0),
         }
     }
@@ -54,12 +55,13 @@ impl Shards {
         self.open.borrow().get(usize::from(number)).cloned()
     }
 
-    /// Waits until they are open. None if there is no such shard, or this life is over.
+    /// Waits until the shards are open. Returns `None` if there is no such shard, or after
+    /// shutdown.
     pub(crate) async fn wait_for(&self, number: u8) -> Option<Shard> {
-        let (mut open, mut is_over) = (self.open.subscribe(), self.is_over.subscribe());
+        let (mut open, mut is_closed) = (self.open.subscribe(), self.is_closed.subscribe());
         tokio::select! {
             biased;
-            _ = is_over.wait_for(|is_over| *is_over) => return None,
+            _ = is_closed.wait_for(|is_closed| *is_closed) => return None,
             _ = open.wait_for(|open| !open.is_empty()) => {}
         }
         self.get(number)
@@ -69,103 +71,116 @@ impl Shards {
         !self.open.borrow().is_empty()
     }
 
-    /// Whether this core has a vote in all of them.
-    pub(crate) fn are_joined(&self) -> bool {
+    pub(crate) fn is_voter_in_all(&self) -> bool {
         let open = self.open.borrow();
-        let votes = |shard: &Shard| {
+        let is_voter = |shard: &Shard| {
             let metrics = shard.replica.metrics();
             metrics.voters.contains(&metrics.node)
         };
-        !open.is_empty() && open.iter().all(votes)
+        !open.is_empty() && open.iter().all(is_voter)
     }
 
-    /// Those that this core leads.
-    pub(crate) fn led(&self) -> Vec<ShardLeaderReport> {
+    /// Reports the membership of each shard that this core leads.
+    pub(crate) fn leader_reports(&self) -> Vec<ShardLeaderReport> {
         let open = self.open.borrow();
-        let led = open.iter().filter_map(|shard| {
+        let reports = open.iter().filter_map(|shard| {
             let metrics = shard.replica.metrics();
-            let leads = metrics.role == Role::Leader && !metrics.has_lost_majority();
-            leads.then(|| ShardLeaderReport {
-                number: shard.number,
+            let is_leader = metrics.role == Role::Leader && !metrics.has_lost_quorum();
+            is_leader.then(|| ShardLeaderReport {
+                shard: shard.number,
                 nodes: metrics.voters.union(&metrics.learners).copied().collect(),
             })
         });
-        led.collect()
+        reports.collect()
     }
 
-    /// What another core has to say to one of them.
+    /// Routes a Raft RPC from another core to its shard.
     pub(crate) async fn handle(&self, from: NodeId, message: Bytes) -> Bytes {
-        let addressee =
-            addressed(message).and_then(|(number, request)| Some((self.get(number)?, request)));
-        match addressee {
+        let target = split_shard_number(message)
+            .and_then(|(number, request)| Some((self.get(number)?, request)));
+        match target {
             Some((shard, request)) => shard.handle(from, request).await,
             None => PeerResponse::Refused(Refusal::Stopped).encode(),
         }
     }
 
-    /// Returns when all of them have let go of their files.
-    pub(crate) async fn end(&self) {
-        self.is_over.send_replace(true);
-        let _opened = self.opening.lock().await;
+    /// Returns once all shards have closed their files.
+    pub(crate) async fn shutdown(&self) {
+        self.is_closed.send_replace(true);
+        let _guard = self.open_lock.lock().await;
         for shard in self.open.send_replace(Vec::new()) {
             shard.shutdown().await;
         }
     }
 }
 
-/// Whether that core has no part in any shard. Their leaders say so: who is out of a group hears
-/// nothing from it any more, and does not know.
-pub(crate) async fn are_without(control: &ControlService, node: NodeId) -> bool {
-    let accounts = accounts(control).await;
-    let is_without = |accounts: &Vec<ShardLeaderReport>| {
-        !accounts.is_empty() && accounts.iter().all(|shard| !shard.nodes.contains(&node))
+/// Whether every shard's leader confirms that `node` is neither voter nor learner. The leaders are
+/// asked because a removed replica receives no further entries and may never learn of its removal.
+pub(crate) async fn is_removed_from_all(control: &ControlService, node: NodeId) -> bool {
+    let reports = collect_leader_reports(control).await;
+    let excludes_node = |reports: &Vec<ShardLeaderReport>| {
+        !reports.is_empty() && reports.iter().all(|shard| !shard.nodes.contains(&node))
     };
-    accounts.iter().all(is_without)
+    reports.iter().all(excludes_node)
 }
 
-/// The shards that nobody leads: the cores that are there are no majority of those that have them.
-pub(crate) async fn unled(control: &ControlService) -> Vec<usize> {
-    let accounts = accounts(control).await.into_iter().enumerate();
-    let unled = accounts.filter(|(_, accounts)| accounts.is_empty());
-    unled.map(|(number, _)| number).collect()
+/// The numbers of the shards for which no reachable core is a leader with a quorum.
+pub(crate) async fn leaderless(control: &ControlService) -> Vec<usize> {
+    let reports = collect_leader_reports(control)
+        .await
+        .into_iter()
+        .enumerate();
+    let leaderless = reports.filter(|(_, reports)| reports.is_empty());
+    leaderless.map(|(number, _)| number).collect()
 }
 
-/// What leaders say of each shard.
-async fn accounts(control: &ControlService) -> Vec<Vec<ShardLeaderReport>> {
+/// Asks all live cores which shards they lead. The result is indexed by shard number.
+async fn collect_leader_reports(control: &ControlService) -> Vec<Vec<ShardLeaderReport>> {
     let (layout, others) = control
         .core
         .read_stale(|state| {
-            let cores = state.view().members().filter(|it| it.roles.is_core());
+            let cores = state
+                .view()
+                .members()
+                .filter(|member| member.roles.is_core());
             let others = cores.filter(|core| core.is_up() && core.id != control.core.node());
             let others: Vec<NodeId> = others.map(|core| core.id).collect();
-            (LogLayout::of(state.view()), others)
+            (LogLayout::from_view(state.view()), others)
         })
         .value;
-    let asked = others.iter().map(|other| async {
+    let calls = others.iter().map(|other| async {
         let transport = control.transport.get()?;
         let request = ControlRequest::LedShards;
-        match control::ask(transport, *other, &request, REPORT_TIMEOUT).await {
-            Ok(ControlResponse::LedShards(led)) => Some(led),
+        match control::call(transport, *other, &request, REPORT_TIMEOUT).await {
+            Ok(ControlResponse::LedShards(reports)) => Some(reports),
             _ => None,
         }
     });
-    let answers = join_all(asked).await.into_iter().flatten().flatten();
+    let remote_reports = join_all(calls).await.into_iter().flatten().flatten();
     let shards = layout.map_or(0, |layout| usize::from(layout.shards));
-    let mut accounts = vec![Vec::new(); shards];
-    for account in control.shards.led().into_iter().chain(answers) {
-        if let Some(accounts) = accounts.get_mut(usize::from(account.number)) {
-            accounts.push(account);
+    let mut reports = vec![Vec::new(); shards];
+    for report in control
+        .shards
+        .leader_reports()
+        .into_iter()
+        .chain(remote_reports)
+    {
+        if let Some(reports) = reports.get_mut(usize::from(report.shard)) {
+            reports.push(report);
         }
     }
-    accounts
+    reports
 }
 
-/// Runs as long as the life does.
-pub(crate) async fn run(inner: Arc<Inner>, life: Arc<ActiveMember>) {
-    let mut applied = life.core.watch_applied();
+/// Opens the shards, starts their background tasks, and stops the node if one fails. Runs until
+/// this core's incarnation ends.
+pub(crate) async fn run(inner: Arc<NodeInner>, incarnation: Arc<ActiveMember>) {
+    let mut applied = incarnation.core.watch_applied();
     let layout = loop {
         applied.borrow_and_update();
-        let layout = life.core.read_stale(|state| LogLayout::of(state.view()));
+        let layout = incarnation
+            .core
+            .read_stale(|state| LogLayout::from_view(state.view()));
         if let Some(layout) = layout.value {
             break layout;
         }
@@ -173,32 +188,36 @@ pub(crate) async fn run(inner: Arc<Inner>, life: Arc<ActiveMember>) {
             return;
         }
     };
-    // Not given up half-way: files that are open have to be let go of.
-    let opening = open(Arc::clone(&inner.world), Arc::clone(&life), layout);
-    match crate::spawn(opening).await {
+    // Spawned so that it cannot be cancelled halfway, which would leave files open.
+    let open_task = open(Arc::clone(&inner.context), Arc::clone(&incarnation), layout);
+    match crate::spawn(open_task).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return inner.fail(error.to_string()),
-        Err(error) => return inner.fail(format!("the message log was not opened: {error}")),
+        Err(error) => return inner.fail(format!("failed to open the message log: {error}")),
     }
-    let shards = life.shards.all();
+    let shards = incarnation.shards.all();
     for shard in &shards {
-        if layout.founder == life.node {
-            let alone = BTreeSet::from([life.node]);
-            match membership::form(shard.replica.group(), &alone).await {
+        if layout.founder == incarnation.node {
+            let voters = BTreeSet::from([incarnation.node]);
+            match membership::form(shard.replica.group(), &voters).await {
                 Ok(()) | Err(FormError::AlreadyFormed) => {}
                 Err(FormError::Stopped) => return,
                 Err(error @ FormError::NotAMember { .. }) => return inner.fail(error.to_string()),
             }
         }
-        let kept = ReconciledGroup::Shard(shard.clone());
-        let keeper = reconciler::run(Arc::clone(&life.control), kept, life.roster.watch());
-        life.spawn(keeper).await;
-        let freeing = trim::run(Arc::clone(&life.control), shard.clone());
-        life.spawn(freeing).await;
-        let dealing = fetch::run(Arc::clone(&life.control), shard.clone());
-        life.spawn(dealing).await;
-        let spreading = leader_balance::run(Arc::clone(&life.control), shard.clone());
-        life.spawn(spreading).await;
+        let group = ReconciledGroup::Shard(shard.clone());
+        let reconcile_task = reconciler::run(
+            Arc::clone(&incarnation.control),
+            group,
+            incarnation.peer_sync.subscribe(),
+        );
+        incarnation.spawn(reconcile_task).await;
+        let trim_task = trim::run(Arc::clone(&incarnation.control), shard.clone());
+        incarnation.spawn(trim_task).await;
+        let checkpoint_task = fetch::run(Arc::clone(&incarnation.control), shard.clone());
+        incarnation.spawn(checkpoint_task).await;
+        let balance_task = leader_balance::run(Arc::clone(&incarnation.control), shard.clone());
+        incarnation.spawn(balance_task).await;
     }
     if !shards.is_empty() {
         let failures = shards.iter().map(|shard| Box::pin(shard.replica.failed()));
@@ -208,24 +227,24 @@ pub(crate) async fn run(inner: Arc<Inner>, life: Arc<ActiveMember>) {
 }
 
 async fn open(
-    world: Arc<NodeContext>,
-    life: Arc<ActiveMember>,
+    context: Arc<NodeContext>,
+    incarnation: Arc<ActiveMember>,
     layout: LogLayout,
 ) -> Result<(), NodeError> {
-    let _opening = life.shards.opening.lock().await;
-    if *life.shards.is_over.borrow() {
+    let _guard = incarnation.shards.open_lock.lock().await;
+    if *incarnation.shards.is_closed.borrow() {
         return Ok(());
     }
-    let engines = world.open_shards(life.node, layout.shards).await?;
+    let engines = context.open_shards(incarnation.node, layout.shards).await?;
     let mut shards = Vec::new();
     for (number, engine) in (0..layout.shards).zip(engines) {
         let started = Shard::start(
             number,
-            life.core.config().clone(),
+            incarnation.core.config().clone(),
             engine,
-            world.surroundings.io_mode(),
-            life.transport.link(Service::Shard),
-            Arc::clone(&life.time) as _,
+            context.platform.io_mode(),
+            incarnation.transport.link(Service::Shard),
+            Arc::clone(&incarnation.time) as _,
         );
         match started.await {
             Ok(shard) => shards.push(shard),
@@ -237,6 +256,6 @@ async fn open(
             }
         }
     }
-    life.shards.open.send_replace(shards);
+    incarnation.shards.open.send_replace(shards);
     Ok(())
 }

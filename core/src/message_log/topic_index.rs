@@ -1,8 +1,8 @@
-//! Which parts of the log may have messages that somebody wants, so that who is far behind and
-//! wants little does not read all of it.
+//! An index of which ranges of a shard may contain messages for a topic filter, so that a lagging
+//! session with few matches need not read the whole log.
 //!
-//! A part knows the topics of its messages, and their levels, by some bits for each (a Bloom
-//! filter). It may be named in vain, and is never left out.
+//! Messages are grouped into blocks. Each block has a Bloom filter of *terms*: hashes of its topics
+//! and of their individual levels. Lookups can yield false positives, never false negatives.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,105 +11,114 @@ use quorate_model::ids::{Offset, Revision};
 use quorate_model::topic::filter::TopicFilter;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const BITS: u64 = 1 << 15;
-/// With more different ones, most bits would be set.
-const MOST_WORDS: u32 = 4_096;
-const MOST_MESSAGES: u32 = 2_048;
-/// Parts that are looked through at a time: there may be little in them, and much before that.
-const MOST_TOGETHER: usize = 2;
-/// What comes after them tells nothing apart.
-const LEVELS: usize = 8;
-/// Has a topic differ from a level with the same text.
-const WHOLE: u64 = LEVELS as u64;
+const BLOOM_BITS: u64 = 1 << 15;
+/// With more distinct terms, the Bloom filter would saturate.
+const MAX_BLOCK_TERMS: u32 = 4_096;
+const MAX_BLOCK_MESSAGES: u32 = 2_048;
+/// Limits the size of the range that one lookup returns, and so the work of that lookup.
+const MAX_BLOCKS_PER_RANGE: usize = 2;
+/// Deeper topic levels are not indexed individually.
+const MAX_INDEXED_LEVELS: usize = 8;
+/// Hash seed for whole topics. Levels use their position as the seed, so this one is distinct.
+const FULL_TOPIC_SEED: u64 = MAX_INDEXED_LEVELS as u64;
 
 #[derive(Debug, Default)]
 pub(super) struct TopicIndex {
-    /// One after the other, without a gap.
-    parts: VecDeque<Part>,
+    /// Consecutive blocks, oldest first.
+    blocks: VecDeque<Block>,
 }
 
 #[derive(Debug)]
-struct Part {
-    first: Offset,
+struct Block {
+    first_offset: Offset,
     bits: Box<[u64]>,
-    /// The latest entry that a publisher's node knew: who has subscribed up to it may want more of
-    /// the part than before.
-    view: Revision,
+    /// The highest cluster revision at which a message in the block was routed. Filters read at an
+    /// earlier revision may be incomplete, so they cannot rule the block out.
+    max_view_revision: Revision,
     messages: u32,
-    words: u32,
+    terms: u32,
 }
 
-/// The words that all topics have which a filter matches.
+/// The terms that every topic matching a filter must have.
 #[derive(Debug)]
 pub(super) struct FilterTerms(Vec<u64>);
 
 impl TopicIndex {
-    /// Messages come in the order of their numbers.
-    pub(super) fn add(&mut self, message: Offset, view: Revision, topic: &str) {
-        let is_full = |part: &Part| part.messages >= MOST_MESSAGES || part.words >= MOST_WORDS;
-        if self.parts.back().is_none_or(is_full) {
-            self.parts.push_back(Part::new(message));
+    /// Indexes a message. Must be called in offset order.
+    pub(super) fn add(&mut self, offset: Offset, view_revision: Revision, topic: &str) {
+        let is_full =
+            |block: &Block| block.messages >= MAX_BLOCK_MESSAGES || block.terms >= MAX_BLOCK_TERMS;
+        if self.blocks.back().is_none_or(is_full) {
+            self.blocks.push_back(Block::new(offset));
         }
-        if let Some(part) = self.parts.back_mut() {
-            part.messages += 1;
-            part.view = part.view.max(view);
-            part.add(word(WHOLE, topic));
-            for (level, text) in (0..).zip(topic.split('/').take(LEVELS)) {
-                part.add(word(level, text));
+        if let Some(block) = self.blocks.back_mut() {
+            block.messages += 1;
+            block.max_view_revision = block.max_view_revision.max(view_revision);
+            block.add(hash_term(FULL_TOPIC_SEED, topic));
+            for (level, text) in (0..).zip(topic.split('/').take(MAX_INDEXED_LEVELS)) {
+                block.add(hash_term(level, text));
             }
         }
     }
 
-    pub(super) fn forget_before(&mut self, message: Offset) {
-        while let Some(second) = self.parts.get(1)
-            && second.first <= message
+    pub(super) fn trim_before(&mut self, offset: Offset) {
+        while let Some(second) = self.blocks.get(1)
+            && second.first_offset <= offset
         {
-            self.parts.pop_front();
+            self.blocks.pop_front();
         }
     }
 
-    /// The first messages from that one on that may be wanted, as many as may be looked
-    /// through together, what is sought being that as of the entry `known`. None if there are none so far.
+    /// Returns the first range at or after `from` that may match one of `filters`, which were read
+    /// at `revision`. Returns `None` if no block may match.
     pub(super) fn find(
         &self,
         from: Offset,
-        known: Revision,
-        sought: &[FilterTerms],
+        revision: Revision,
+        filters: &[FilterTerms],
     ) -> Option<Range<Offset>> {
-        let after = self.parts.partition_point(|part| part.first <= from);
-        let mut parts = self.parts.range(after.saturating_sub(1)..);
-        let may_have = |part: &Part| part.view > known || sought.iter().any(|it| part.has(it));
-        let first = parts.find(|part| may_have(part))?.first.max(from);
+        let index = self
+            .blocks
+            .partition_point(|block| block.first_offset <= from);
+        let mut blocks = self.blocks.range(index.saturating_sub(1)..);
+        let may_match = |block: &Block| {
+            block.max_view_revision > revision
+                || filters.iter().any(|terms| block.may_contain(terms))
+        };
+        let start = blocks
+            .find(|block| may_match(block))?
+            .first_offset
+            .max(from);
         let end = (1..)
-            .zip(parts)
-            .find(|(count, part)| *count == MOST_TOGETHER || !may_have(part));
-        Some(first..end.map_or(Offset::LAST, |(_, end)| end.first))
+            .zip(blocks)
+            .find(|(count, block)| *count == MAX_BLOCKS_PER_RANGE || !may_match(block));
+        Some(start..end.map_or(Offset::MAX, |(_, end)| end.first_offset))
     }
 }
 
-impl Part {
-    fn new(first: Offset) -> Self {
+impl Block {
+    fn new(first_offset: Offset) -> Self {
         Self {
-            first,
-            bits: vec![0; (BITS / 64) as usize].into(),
-            view: Revision::default(),
+            first_offset,
+            bits: vec![0; (BLOOM_BITS / 64) as usize].into(),
+            max_view_revision: Revision::default(),
             messages: 0,
-            words: 0,
+            terms: 0,
         }
     }
 
-    fn add(&mut self, word: u64) {
+    fn add(&mut self, term: u64) {
         let mut is_new = false;
-        for (at, bit) in places(word) {
-            is_new |= self.bits[at] & bit == 0;
-            self.bits[at] |= bit;
+        for (index, bit) in bit_positions(term) {
+            is_new |= self.bits[index] & bit == 0;
+            self.bits[index] |= bit;
         }
-        self.words += u32::from(is_new);
+        self.terms += u32::from(is_new);
     }
 
-    fn has(&self, sought: &FilterTerms) -> bool {
-        let mut places = sought.0.iter().flat_map(|word| places(*word));
-        places.all(|(at, bit)| self.bits[at] & bit != 0)
+    fn may_contain(&self, terms: &FilterTerms) -> bool {
+        let mut positions = terms.0.iter().flat_map(|term| bit_positions(*term));
+        positions.all(|(index, bit)| self.bits[index] & bit != 0)
     }
 }
 
@@ -117,21 +126,22 @@ impl FilterTerms {
     pub(super) fn new(filter: &TopicFilter) -> Self {
         let pattern = filter.pattern();
         if !pattern.contains(['+', '#']) {
-            return Self(vec![word(WHOLE, pattern)]);
+            return Self(vec![hash_term(FULL_TOPIC_SEED, pattern)]);
         }
-        let levels = (0..).zip(pattern.split('/').take(LEVELS));
+        let levels = (0..).zip(pattern.split('/').take(MAX_INDEXED_LEVELS));
         let levels = levels.filter(|(_, text)| !matches!(*text, "+" | "#"));
-        Self(levels.map(|(level, text)| word(level, text)).collect())
+        Self(levels.map(|(level, text)| hash_term(level, text)).collect())
     }
 }
 
-fn word(level: u64, text: &str) -> u64 {
+fn hash_term(level: u64, text: &str) -> u64 {
     xxh3_64_with_seed(text.as_bytes(), level)
 }
 
-fn places(word: u64) -> impl Iterator<Item = (usize, u64)> {
-    [word, word >> 16, word >> 32].into_iter().map(|part| {
-        let bit = part % BITS;
+/// The three Bloom filter bits of a term, each as a word index and a mask.
+fn bit_positions(term: u64) -> impl Iterator<Item = (usize, u64)> {
+    [term, term >> 16, term >> 32].into_iter().map(|hash| {
+        let bit = hash % BLOOM_BITS;
         ((bit / 64) as usize, 1 << (bit % 64))
     })
 }
@@ -143,63 +153,69 @@ mod tests {
 
     use super::*;
 
-    const KNOWN: Revision = Revision::new(4);
+    const REVISION: Revision = Revision::new(4);
 
-    fn sought(filter: &str) -> [FilterTerms; 1] {
+    fn terms_of(filter: &str) -> [FilterTerms; 1] {
         [FilterTerms::new(&TopicFilter::new(filter).unwrap())]
     }
 
     #[test]
-    fn who_wants_little_is_shown_little() {
+    fn rare_filter_skips_most_blocks() {
         let mut index = TopicIndex::default();
         let rare = [3, 500_000, 999_999];
-        for number in 0..1_000_000 {
-            let topic = match rare.contains(&number) {
+        for offset in 0..1_000_000 {
+            let topic = match rare.contains(&offset) {
                 true => String::from("rare/x"),
-                false => format!("meters/{}/power", number * 7 % 30_000),
+                false => format!("meters/{}/power", offset * 7 % 30_000),
             };
-            index.add(Offset::new(number), KNOWN, &topic);
+            index.add(Offset::new(offset), REVISION, &topic);
         }
         for filter in ["rare/x", "rare/#", "+/x"] {
-            let (sought, mut at, mut parts) = (sought(filter), 0, 0);
+            let (terms, mut cursor, mut blocks) = (terms_of(filter), 0, 0);
             let mut found: Vec<u64> = Vec::new();
-            while let Some(next) = index.find(Offset::new(at), KNOWN, &sought) {
+            while let Some(next) = index.find(Offset::new(cursor), REVISION, &terms) {
                 let next = next.start.get()..next.end.get().min(1_000_000);
-                found.extend(rare.into_iter().filter(|it| next.contains(it)));
-                parts += next.clone().count() / MOST_MESSAGES as usize;
-                at = next.end;
-                if at == 1_000_000 {
+                found.extend(rare.into_iter().filter(|offset| next.contains(offset)));
+                blocks += next.clone().count() / MAX_BLOCK_MESSAGES as usize;
+                cursor = next.end;
+                if cursor == 1_000_000 {
                     break;
                 }
             }
             assert_eq!(found, rare, "{filter}");
-            assert!(parts < index.parts.len() / 10, "{filter}: {parts} parts");
+            assert!(blocks < index.blocks.len() / 10, "{filter}: {blocks} parts");
         }
-        index.forget_before(Offset::new(900_000));
-        assert!(index.parts[0].first.get() <= 900_000 && index.parts[1].first.get() > 900_000);
+        index.trim_before(Offset::new(900_000));
+        assert!(
+            index.blocks[0].first_offset.get() <= 900_000
+                && index.blocks[1].first_offset.get() > 900_000
+        );
         let from = Offset::new(0);
-        assert_eq!(index.find(from, KNOWN, &[]), None);
-        // Somebody may have subscribed since.
+        assert_eq!(index.find(from, REVISION, &[]), None);
+        // Filters from an older revision may lack a subscription, so no block is skipped.
         let found = index.find(from, Revision::new(3), &[]);
-        assert_eq!(found.map(|it| it.start), Some(index.parts[0].first));
+        assert_eq!(
+            found.map(|range| range.start),
+            Some(index.blocks[0].first_offset)
+        );
     }
 
     proptest! {
         #[test]
-        fn nothing_is_left_out(
+        fn lookup_has_no_false_negatives(
             topics in prop::collection::vec("[ab]{0,1}(/[ab]{0,1}){0,9}", 1..20),
             filter in "([ab]|\\+)(/([ab]|\\+)){0,9}(/#)?|#",
         ) {
             let mut index = TopicIndex::default();
             let filter = TopicFilter::new(filter).unwrap();
-            let sought = [FilterTerms::new(&filter)];
-            for (number, topic) in (1..).zip(&topics) {
-                index.add(Offset::new(number), KNOWN, topic);
-                let is_wanted = TopicName::new(topic.clone()).is_ok_and(|it| filter.matches(&it));
-                if is_wanted {
-                    let found = index.find(Offset::new(number), KNOWN, &sought);
+            let terms = [FilterTerms::new(&filter)];
+            for (offset, topic) in (1..).zip(&topics) {
+                index.add(Offset::new(offset), REVISION, topic);
+                let is_match = TopicName::new(topic.clone()).is_ok_and(|name| filter.matches(&name));
+                if is_match {
+                    let found = index.find(Offset::new(offset), REVISION, &terms);
                     let found = found.map(|found| found.start);
-                    prop_assert_eq!(found, Some(Offset::new(number)));
+                    prop_assert_eq!(found, Some(Offset::new(offset)));
                 }
             }
         }

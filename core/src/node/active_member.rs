@@ -1,5 +1,7 @@
-//! A node while it is in a cluster: its core, its end of the network, and the
-//! tasks around them, from a start to the stop or the removal.
+//! The running parts of a core while it is a cluster member: its Raft groups, transport, RPC
+//! services and background tasks.
+//!
+//! An `ActiveMember` lasts for one incarnation: until shutdown, lease expiry or removal.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
@@ -13,7 +15,7 @@ use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_transport::admission::PeerHint;
 use quorate_transport::{
     Backoff, Caller, ForwardHandler, Hello, KnownPeer, Link, LinkError, OneWayReceiver,
-    PeerDirectory, Serve, Service, Transport, TransportParts, hand_over,
+    PeerDirectory, Serve, Service, Transport, TransportParts, dispatch_forwarded,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -33,51 +35,54 @@ use crate::message_log::shards::Shards;
 use crate::node::core_node::NodeContext;
 use crate::node::error::NodeError;
 use crate::node::identity::{MemberStage, Membership};
-use crate::node::incarnation::{IncarnationStatus, announce};
+use crate::node::incarnation::{IncarnationStatus, register_and_monitor};
 use crate::sessions::wills;
 use crate::state::cluster_time::ClusterTime;
 use crate::state::core::Core;
 
-pub(crate) const GOODBYE: Duration = Duration::from_secs(1);
+/// How long a stopping node waits for each attempt to notify its peers.
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct ActiveMember {
     pub(crate) node: NodeId,
     pub(crate) core: Core,
     pub(crate) transport: Transport,
     pub(crate) control: Arc<ControlService>,
-    pub(crate) roster: Arc<PeerSync>,
+    pub(crate) peer_sync: Arc<PeerSync>,
     pub(crate) directory: Arc<PeerDirectory>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) time: Arc<ClusterTime>,
-    /// All nodes that serve clients have heeded that much.
+    /// The highest revision that every node that serves clients has applied.
     pub(crate) watermark: watch::Receiver<Revision>,
-    /// Until when this node may serve clients, unless a leader hears of it again.
-    pub(crate) serves_until: watch::Receiver<Option<Instant>>,
-    pub(crate) outlook: watch::Receiver<IncarnationStatus>,
+    /// When this node's lease to serve clients expires, unless the leader renews it.
+    pub(crate) lease_deadline: watch::Receiver<Option<Instant>>,
+    pub(crate) status: watch::Receiver<IncarnationStatus>,
     stop: watch::Sender<bool>,
     tasks: tokio::sync::Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
 
-/// What a node has told the cluster of its clients holds for a life, and until the node gets a
-/// snapshot: what others told it meanwhile is not in that.
+/// Identifies the period for which a broker's registration of its clients with the cluster is
+/// valid. It changes with each incarnation and with each installed snapshot, because a snapshot
+/// skips changes that the broker would have had to act on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SyncGeneration {
-    life: Incarnation,
-    snapshots: u64,
+    incarnation: Incarnation,
+    snapshot_count: u64,
 }
 
 impl ActiveMember {
-    pub(crate) async fn begin(
-        world: &Arc<NodeContext>,
+    /// Opens the Raft store, then starts the transport and the background tasks.
+    pub(crate) async fn start(
+        context: &Arc<NodeContext>,
         membership: &Membership,
         incarnation: Incarnation,
         socket: Arc<dyn AsyncUdpSocket>,
     ) -> Result<Arc<Self>, NodeError> {
         let node = membership.node;
-        // A vote that is forgotten can be given twice.
-        let has_promised = !matches!(membership.stage, MemberStage::Forming(_));
-        if has_promised && !world.surroundings.has_store(node) {
-            return Err(NodeError::LogLost { node });
+        // Refuse to start without the store: a node that has lost its Raft vote could vote twice.
+        let may_have_voted = !matches!(membership.stage, MemberStage::Forming(_));
+        if may_have_voted && !context.platform.has_store(node) {
+            return Err(NodeError::StoreMissing { node });
         }
         let directory = Arc::<PeerDirectory>::default();
         for peer in &membership.peers {
@@ -89,73 +94,73 @@ impl ActiveMember {
             } = peer.clone();
             directory.set_member(node, name, addresses, incarnation);
         }
-        let log = Arc::new(FeedLog::new(Arc::clone(&world.observer)));
-        let roster = PeerSync::new(node, Arc::clone(&directory), Arc::clone(&log) as _);
-        let roster = Arc::new(roster);
+        let feed_log = Arc::new(FeedLog::new(Arc::clone(&context.observer)));
+        let peer_sync = PeerSync::new(node, Arc::clone(&directory), Arc::clone(&feed_log) as _);
+        let peer_sync = Arc::new(peer_sync);
         let config = CoreConfig {
-            has_clients: membership.roles.is_replicant(),
-            timing: world.settings.timing,
-            planted: world.settings.planted,
+            serves_clients: membership.roles.is_replicant(),
+            timing: context.settings.timing,
+            mutant: context.settings.mutant,
             ..CoreConfig::new(node, incarnation, membership.election_slot)
         };
-        let time = (!has_promised).then(|| world.clock.now());
+        let time = (!may_have_voted).then(|| context.clock.now());
         let time = Arc::new(ClusterTime::new(time));
-        let link = Arc::<LateLink>::default();
+        let link = Arc::<DeferredLink>::default();
         let core = Core::start(
-            (world.settings.tune)(config),
-            world.open_store(node)?,
-            world.surroundings.io_mode(),
+            (context.settings.adjust_config)(config),
+            context.open_store(node)?,
+            context.platform.io_mode(),
             Arc::clone(&link) as Arc<dyn Link>,
             Arc::clone(&time) as _,
-            Arc::clone(&roster) as _,
+            Arc::clone(&peer_sync) as _,
         )
         .await?;
         let control = Arc::new(ControlService {
             core: core.clone(),
-            name: world.settings.name.clone(),
-            version: world.settings.version.clone(),
-            authority: AtomicU32::new(membership.credentials.signer()),
-            trusted: AtomicU32::new(membership.credentials.newest_trusted()),
+            name: context.settings.name.clone(),
+            version: context.settings.version.clone(),
+            signing_ca_serial: AtomicU32::new(membership.credentials.issuer_serial()),
+            newest_trusted_ca_serial: AtomicU32::new(membership.credentials.newest_ca_serial()),
             transport: OnceLock::new(),
-            surroundings: Arc::clone(&world.surroundings),
-            clients: Arc::clone(&world.settings.clients),
-            courier: Arc::clone(&world.settings.courier),
+            platform: Arc::clone(&context.platform),
+            client_count: Arc::clone(&context.settings.client_count),
+            forward_handler: Arc::clone(&context.settings.forward_handler),
             leases: LeaseTable::new(core.config().timing.lease_expiry),
             shards: Arc::new(Shards::new()),
-            clock: Arc::clone(&world.clock),
+            clock: Arc::clone(&context.clock),
         });
         let shards = Arc::clone(&control.shards);
-        let own = Origin { node, incarnation };
-        let pulse = Arc::new(LeaseAgent {
+        let origin = Origin { node, incarnation };
+        let lease_agent = Arc::new(LeaseAgent {
             control: Arc::clone(&control),
-            followers: Arc::default(),
-            own: membership.roles.is_replicant().then_some(own),
-            observer: Arc::clone(&world.observer),
+            subscribers: Arc::default(),
+            local_origin: membership.roles.is_replicant().then_some(origin),
+            observer: Arc::clone(&context.observer),
             watermark: watch::Sender::default(),
-            granted: watch::Sender::default(),
-            heeded: watch::Sender::default(),
-            serves_until: watch::Sender::default(),
+            latest_grant: watch::Sender::default(),
+            processed_entries: watch::Sender::default(),
+            lease_deadline: watch::Sender::default(),
         });
         let feed = FeedServer::new(
             core.clone(),
-            log,
-            Arc::clone(&pulse.followers),
-            pulse.watermark.subscribe(),
-            Arc::clone(&world.refusals),
+            feed_log,
+            Arc::clone(&lease_agent.subscribers),
+            lease_agent.watermark.subscribe(),
+            Arc::clone(&context.refusals),
         );
-        let known = Arc::clone(&directory);
+        let shared_directory = Arc::clone(&directory);
         let services = Services {
-            door: Arc::new(AdmissionService {
+            admission: Arc::new(AdmissionService {
                 core: core.clone(),
                 cluster: membership.cluster,
-                world: Arc::clone(world),
+                context: Arc::clone(context),
             }),
             control: Arc::clone(&control),
             feed: Arc::new(feed),
-            courier: Arc::clone(&world.settings.courier),
+            forward_handler: Arc::clone(&context.settings.forward_handler),
         };
         let parts = (socket, directory, services);
-        let transport = match start_transport(world, membership, incarnation, parts) {
+        let transport = match start_transport(context, membership, incarnation, parts) {
             Ok(transport) => transport,
             Err(error) => {
                 core.shutdown().await;
@@ -163,71 +168,91 @@ impl ActiveMember {
             }
         };
         link.set(&transport);
-        roster.set_transport(transport.clone());
+        peer_sync.set_transport(transport.clone());
         let _ = control.transport.set(transport.clone());
-        world.settings.courier.begin(&transport);
-        let (outlook, seen) = watch::channel(IncarnationStatus::Unannounced);
-        let life = Arc::new(Self {
+        context.settings.forward_handler.set_transport(&transport);
+        let (status_tx, status_rx) = watch::channel(IncarnationStatus::Unregistered);
+        let active = Arc::new(Self {
             node,
             core,
             transport,
             control,
-            roster,
-            directory: Arc::clone(&known),
+            peer_sync,
+            directory: Arc::clone(&shared_directory),
             shards,
             time,
-            watermark: pulse.watermark.subscribe(),
-            serves_until: pulse.serves_until.subscribe(),
-            outlook: seen,
+            watermark: lease_agent.watermark.subscribe(),
+            lease_deadline: lease_agent.lease_deadline.subscribe(),
+            status: status_rx,
             stop: watch::Sender::new(false),
             tasks: tokio::sync::Mutex::default(),
         });
-        let keeper = reconciler::run(
-            Arc::clone(&life.control),
-            ReconciledGroup::Cluster,
-            life.roster.watch(),
+        let reconcile_task = reconciler::run(
+            Arc::clone(&active.control),
+            ReconciledGroup::Metadata,
+            active.peer_sync.subscribe(),
         );
-        life.spawn(keeper).await;
-        let time = Arc::clone(&life.time).follow(Arc::clone(&life.control));
-        life.spawn(time).await;
+        active.spawn(reconcile_task).await;
+        let time_sync_task = Arc::clone(&active.time).run(Arc::clone(&active.control));
+        active.spawn(time_sync_task).await;
         for peer in &membership.peers {
-            let greeting = introduce(Arc::clone(&life.control), Arc::clone(&known), peer.node);
-            life.spawn(greeting).await;
+            let introduction = introduce(
+                Arc::clone(&active.control),
+                Arc::clone(&shared_directory),
+                peer.node,
+            );
+            active.spawn(introduction).await;
         }
-        life.spawn(Arc::clone(&pulse).renew()).await;
-        life.spawn(Arc::clone(&pulse).lease_followers()).await;
-        life.spawn(Arc::clone(&pulse).lease_own()).await;
-        life.spawn(Arc::clone(&pulse).report()).await;
-        life.spawn(Arc::clone(&pulse).learn()).await;
-        life.spawn(pulse.bury()).await;
-        life.spawn(wills::offer(Arc::clone(&life.control))).await;
-        life.spawn(disk_space::forget_the_silent(Arc::clone(&life.control)))
+        active.spawn(Arc::clone(&lease_agent).renew_leases()).await;
+        active
+            .spawn(Arc::clone(&lease_agent).grant_replicant_leases())
             .await;
-        life.spawn(disk_space::watch(Arc::clone(&life.control)))
+        active
+            .spawn(Arc::clone(&lease_agent).extend_local_lease())
             .await;
-        life.spawn(backlog_quota::run(Arc::clone(&life.control)))
+        active
+            .spawn(Arc::clone(&lease_agent).report_progress())
             .await;
-        let cleaner = autoclean::run(Arc::clone(&life.control), Arc::clone(&life.time));
-        life.spawn(cleaner).await;
-        let announcer = announce(Arc::clone(world), Arc::clone(&life), incarnation, outlook);
-        life.spawn(announcer).await;
-        Ok(life)
+        active
+            .spawn(Arc::clone(&lease_agent).poll_watermark())
+            .await;
+        active.spawn(lease_agent.expire_leases()).await;
+        active.spawn(wills::run(Arc::clone(&active.control))).await;
+        active
+            .spawn(disk_space::clear_stale_flags(Arc::clone(&active.control)))
+            .await;
+        active
+            .spawn(disk_space::monitor(Arc::clone(&active.control)))
+            .await;
+        active
+            .spawn(backlog_quota::run(Arc::clone(&active.control)))
+            .await;
+        let autoclean_task = autoclean::run(Arc::clone(&active.control), Arc::clone(&active.time));
+        active.spawn(autoclean_task).await;
+        let registration_task = register_and_monitor(
+            Arc::clone(context),
+            Arc::clone(&active),
+            incarnation,
+            status_tx,
+        );
+        active.spawn(registration_task).await;
+        Ok(active)
     }
 
-    pub(crate) fn stand(&self) -> SyncGeneration {
+    pub(crate) fn sync_generation(&self) -> SyncGeneration {
         SyncGeneration {
-            life: self.transport.incarnation(),
-            snapshots: self.roster.snapshots(),
+            incarnation: self.transport.incarnation(),
+            snapshot_count: self.peer_sync.snapshot_count(),
         }
     }
 
-    /// A task that ends with this life.
+    /// Spawns a task that is cancelled when this incarnation stops.
     pub(crate) async fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut stop = self.stop.subscribe();
         let task = crate::spawn(async move {
             tokio::select! {
                 biased;
-                // A closed channel means that the life is over.
+                // A closed channel also means that the incarnation has stopped.
                 _ = stop.wait_for(|is_stopping| *is_stopping) => {}
                 () = task => {}
             }
@@ -235,32 +260,32 @@ impl ActiveMember {
         self.tasks.lock().await.push(task);
     }
 
-    /// Returns when nothing of this life is left.
-    pub(crate) async fn end(&self) {
+    /// Stops all tasks, Raft groups and the transport, and waits for them to finish.
+    pub(crate) async fn shutdown(&self) {
         self.stop.send_replace(true);
         for task in self.tasks.lock().await.drain(..) {
-            // What it ended with has been said by it.
+            // A task reports its own failure.
             let _ = task.await;
         }
-        self.shards.end().await;
+        self.shards.shutdown().await;
         self.core.shutdown().await;
-        self.transport.shutdown(GOODBYE).await;
+        self.transport.shutdown(SHUTDOWN_TIMEOUT).await;
     }
 }
 
 fn start_transport(
-    world: &Arc<NodeContext>,
+    context: &Arc<NodeContext>,
     membership: &Membership,
     incarnation: Incarnation,
     (socket, directory, services): (Arc<dyn AsyncUdpSocket>, Arc<PeerDirectory>, Services),
 ) -> Result<Transport, NodeError> {
-    let settings = &world.settings;
+    let settings = &context.settings;
     let transport = Transport::start(TransportParts {
         config: settings.transport.clone(),
         environment: settings.environment.clone(),
         socket,
         credentials: match &settings.pki {
-            Some(own) => own.clone(),
+            Some(external_credentials) => external_credentials.clone(),
             None => membership.credentials.load()?,
         },
         hello: Hello {
@@ -274,27 +299,27 @@ fn start_transport(
             version: settings.version.clone(),
         },
         directory,
-        serve: Arc::new(services),
-        refusals: Arc::clone(&world.refusals),
+        handler: Arc::new(services),
+        refusals: Arc::clone(&context.refusals),
     })?;
     Ok(transport)
 }
 
-/// Lets a core that this node knows know where this node is: its own attempts
-/// may go to an address of before, and pause after they failed.
+/// Connects to the core `to`, with retries, so that it learns this node's address. Its own
+/// connection attempts may go to an outdated address and then back off.
 async fn introduce(control: Arc<ControlService>, directory: Arc<PeerDirectory>, to: NodeId) {
     let mut backoff = Backoff::default();
-    while control.ask_report(to).await.is_none() && directory.entry(to).is_some() {
+    while control.fetch_report(to).await.is_none() && directory.entry(to).is_some() {
         backoff.wait().await;
     }
 }
 
-/// What others ask of this node.
+/// Routes incoming RPCs and streams to the service that handles them.
 struct Services {
-    door: Arc<AdmissionService>,
+    admission: Arc<AdmissionService>,
     control: Arc<ControlService>,
     feed: Arc<FeedServer>,
-    courier: Arc<dyn ForwardHandler>,
+    forward_handler: Arc<dyn ForwardHandler>,
 }
 
 impl Serve for Services {
@@ -309,20 +334,20 @@ impl Serve for Services {
                 async move { shards.handle(peer.node, request).await }.boxed()
             }
             (Caller::Node(peer), Service::Log) => {
-                let log = LogServer::new(Arc::clone(&self.control));
-                async move { log.answer(&peer, &request).await }.boxed()
+                let log_server = LogServer::new(Arc::clone(&self.control));
+                async move { log_server.handle(&peer, &request).await }.boxed()
             }
             (Caller::Node(peer), Service::Feed) => {
                 let feed = Arc::clone(&self.feed);
-                async move { feed.answer(&peer, &request).await }.boxed()
+                async move { feed.handle(&peer, &request).await }.boxed()
             }
             (Caller::Node(peer), _) => {
                 let control = Arc::clone(&self.control);
-                async move { control.answer(&peer, &request).await }.boxed()
+                async move { control.handle(&peer, &request).await }.boxed()
             }
-            (Caller::Stranger(session), _) => {
-                let door = Arc::clone(&self.door);
-                async move { door.answer(&session, &request).await }.boxed()
+            (Caller::Unauthenticated(session), _) => {
+                let admission = Arc::clone(&self.admission);
+                async move { admission.handle(&session, &request).await }.boxed()
             }
         }
     }
@@ -331,29 +356,31 @@ impl Serve for Services {
         &self,
         peer: KnownPeer,
         service: Service,
-        flow: OneWayReceiver,
+        stream: OneWayReceiver,
     ) -> BoxFuture<'static, ()> {
         match (service, self.control.transport.get()) {
-            (Service::Detour, Some(transport)) => transport.clone().carry(peer, flow).boxed(),
-            _ => hand_over(Arc::clone(&self.courier), peer, service, flow).boxed(),
+            (Service::Relay, Some(transport)) => transport.clone().relay(peer, stream).boxed(),
+            _ => {
+                dispatch_forwarded(Arc::clone(&self.forward_handler), peer, service, stream).boxed()
+            }
         }
     }
 }
 
-/// The core starts before the transport that its calls go over.
+/// A Raft `Link` whose transport is supplied later, because Raft starts before the transport does.
 #[derive(Default)]
-struct LateLink {
+struct DeferredLink {
     link: OnceLock<Arc<dyn Link>>,
 }
 
-impl LateLink {
+impl DeferredLink {
     fn set(&self, transport: &Transport) {
-        // Set once, by whoever made it.
+        // Only `ActiveMember::start` calls this, and only once.
         let _ = self.link.set(transport.link(Service::Raft));
     }
 }
 
-impl Link for LateLink {
+impl Link for DeferredLink {
     fn call(
         &self,
         to: NodeId,
@@ -372,7 +399,7 @@ impl Link for LateLink {
 
 impl std::fmt::Debug for ActiveMember {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Life")
+        f.debug_struct("ActiveMember")
             .field("node", &self.node)
             .finish_non_exhaustive()
     }

@@ -1,10 +1,13 @@
-//! A core node from its first start on: forms a cluster, joins one, leaves it,
-//! and carries on as who it is after every restart.
+//! `CoreNode`, the top-level handle of a core. It forms, joins and leaves clusters, and resumes
+//! from its persisted identity after a restart.
 //!
 //! ```text
-//! Fresh ── forms ──> In (Forming -> Member) ── join ──> In (Joining -> Member)
-//!                     └── leave, or removed ──> Out ── join, init ──> In ...
+//! Fresh ── form ──> InCluster (Forming -> Member) ── join ──> InCluster (Joining -> Member)
+//!                    └── leave or removal ──> Removed ── join or init ──> InCluster ...
 //! ```
+//!
+//! In a cluster, the node runs one `ActiveMember` per *incarnation*. A new incarnation begins at
+//! each restart and after the node's lease has expired.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,7 +34,7 @@ use tokio::time::Instant;
 use crate::bootstrap::bootstrapper::{self, BootstrapStatus};
 use crate::bootstrap::init;
 use crate::bootstrap::mode::BootstrapMode;
-use crate::bootstrap::startup::{begin_life, lone_membership, new_node_id};
+use crate::bootstrap::startup::{new_node_id, prepare_identity, single_node_membership};
 use crate::config::CoreConfig;
 use crate::membership::join_error::JoinError;
 use crate::membership::operation::{MembershipOperation, OperationStep};
@@ -47,191 +50,205 @@ use crate::state::clock::WallClock;
 use crate::state::core::Core;
 use crate::state::observer::ApplyObserver;
 
-/// QUIC holds a socket for some round trips after the end, and a cut or a pause of
-/// seconds counts as one.
-const REBIND: Duration = Duration::from_secs(60);
-const REBIND_PAUSE: Duration = Duration::from_millis(20);
+/// How long to wait for the previous transport to release its socket. QUIC holds it for a few round
+/// trips after closing, and a partition or pause can inflate the round trip to seconds.
+const REBIND_TIMEOUT: Duration = Duration::from_secs(60);
+const REBIND_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// What a node is told at its start; the same for all of its lives.
+/// A core's startup configuration, shared by all its incarnations.
 pub struct NodeSettings {
     pub name: NodeName,
     pub roles: Roles,
-    /// Of the cluster that it forms.
+    /// The name to give the cluster if this node forms one.
     pub cluster_name: ClusterName,
-    /// Where others reach it.
+    /// The addresses at which other nodes reach this one.
     pub advertise: Vec<String>,
     pub version: String,
+    /// Key derived from the shared secret that admits nodes without a join token.
     pub cookie: Option<CookieKey>,
-    /// Of the operator's own authority, in place of the cluster's.
+    /// Credentials from an external CA, used instead of those from the cluster's own CA.
     pub pki: Option<Credentials>,
-    pub beginning: BootstrapMode,
-    /// Of the message log, if this node forms the cluster.
+    pub bootstrap_mode: BootstrapMode,
+    /// Number of message log shards; used only if this node forms the cluster.
     pub shards: u8,
     pub timing: Timing,
     pub transport: TransportConfig,
     pub environment: Environment,
-    /// Takes part in the messages between nodes.
-    pub courier: Arc<dyn ForwardHandler>,
-    /// How many clients are connected to the node; none where it serves none.
-    pub clients: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
-    /// A bug that a test looks for.
-    pub planted: ActiveMutant,
-    /// Adapts the settings of the core to the machine.
-    pub tune: Box<dyn Fn(CoreConfig) -> CoreConfig + Send + Sync>,
+    /// Handles MQTT messages forwarded between brokers.
+    pub forward_handler: Arc<dyn ForwardHandler>,
+    /// Returns the number of connected MQTT clients, or `None` if this node has no broker.
+    pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
+    /// A deliberately injected bug that the test checkers must detect.
+    pub mutant: ActiveMutant,
+    /// Adjusts the default `CoreConfig` before each incarnation starts.
+    pub adjust_config: Box<dyn Fn(CoreConfig) -> CoreConfig + Send + Sync>,
 }
 
-/// All that the parts of a node share.
+/// Settings and dependencies shared by all parts of a node.
 pub(crate) struct NodeContext {
     pub(crate) settings: NodeSettings,
-    pub(crate) surroundings: Arc<dyn Platform>,
+    pub(crate) platform: Arc<dyn Platform>,
     pub(crate) clock: Arc<dyn WallClock>,
     pub(crate) observer: Arc<dyn ApplyObserver>,
     pub(crate) refusals: Arc<RefusalLog>,
-    /// It is about to give its own cluster up, and lets nobody into that.
+    /// Set while a join is pending. The node is about to abandon its own cluster, so it admits no
+    /// one.
     pub(crate) is_joining: AtomicBool,
-    /// The store of an identity that is about to be taken on.
-    pub(crate) made: Mutex<Option<(NodeId, Arc<dyn Engine>)>>,
+    /// The store created for a new node ID during a join, held open until that ID is in use.
+    pub(crate) prepared_store: Mutex<Option<(NodeId, Arc<dyn Engine>)>>,
 }
 
-/// A handle; clones share the node. Ends with [`CoreNode::shutdown`].
+/// A cloneable handle to a running core. Stop it with [`CoreNode::shutdown`].
 pub struct CoreNode {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<NodeInner>,
 }
 
-pub(crate) struct Inner {
-    pub(crate) world: Arc<NodeContext>,
+/// The state shared by all clones of a `CoreNode` and by its tasks.
+pub(crate) struct NodeInner {
+    pub(crate) context: Arc<NodeContext>,
     identity: Mutex<NodeIdentity>,
-    life: watch::Sender<Option<Arc<ActiveMember>>>,
-    pub(crate) work: watch::Sender<Option<MembershipOperation>>,
-    /// One change of standing at a time.
-    pub(crate) changing: tokio::sync::Mutex<()>,
-    /// One write of the identity at a time.
-    pub(crate) writing: Arc<tokio::sync::Mutex<()>>,
-    /// The join that is under way has got more to go on with, or has been given up.
-    pub(crate) more: Notify,
-    /// The cluster has given up the present life.
-    pub(crate) lapsed: Notify,
-    /// Where it is found while it is in no cluster.
-    pub(crate) lobby: tokio::sync::Mutex<Option<Transport>>,
-    pub(crate) sought: watch::Sender<BootstrapStatus>,
+    /// The current incarnation; `None` while the node is not in a cluster.
+    active_member: watch::Sender<Option<Arc<ActiveMember>>>,
+    /// The running or most recent join or leave.
+    pub(crate) operation: watch::Sender<Option<MembershipOperation>>,
+    /// Serialises changes of the membership state: init, join, leave, rejoin and shutdown.
+    pub(crate) membership_lock: tokio::sync::Mutex<()>,
+    /// Serialises writes of the identity.
+    pub(crate) identity_write_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Wakes the join task when its options have changed or it was cancelled.
+    pub(crate) join_updated: Notify,
+    /// Notified when the cluster has marked the current incarnation down.
+    pub(crate) lease_expired: Notify,
+    /// The bootstrap server's transport, which runs while the node is looking for a cluster.
+    pub(crate) bootstrap_transport: tokio::sync::Mutex<Option<Transport>>,
+    pub(crate) bootstrap_status: watch::Sender<BootstrapStatus>,
+    /// The first fatal error, if any.
     failure: watch::Sender<Option<String>>,
     pub(crate) is_stopping: watch::Sender<bool>,
-    had_life: AtomicBool,
-    /// What goes on from one life to the next.
+    has_bound_before: AtomicBool,
+    /// Tasks that outlive an incarnation.
     pub(crate) tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
 
-/// Where a node stands, for people.
+/// A node's membership state as shown to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Phase {
-    /// In no cluster.
+    /// Not in a cluster yet.
     Idle,
     Joining,
     Member,
     Leaving,
-    /// It was removed, by itself or by others.
+    /// The node has left its cluster or was forcibly removed.
     Removed,
 }
 
 impl CoreNode {
+    /// Starts the node from its stored identity, or with a new one on the first start.
     pub async fn start(
         settings: NodeSettings,
-        surroundings: Arc<dyn Platform>,
+        platform: Arc<dyn Platform>,
         clock: Arc<dyn WallClock>,
         observer: Arc<dyn ApplyObserver>,
     ) -> Result<Self, NodeError> {
-        let world = Arc::new(NodeContext {
+        let context = Arc::new(NodeContext {
             settings,
-            surroundings,
+            platform,
             clock,
             observer,
             refusals: Arc::default(),
             is_joining: AtomicBool::new(false),
-            made: Mutex::default(),
+            prepared_store: Mutex::default(),
         });
-        let identity = begin_life(&world)?;
-        world.is_joining.store(identity.joining.is_some(), Relaxed);
-        let inner = Arc::new(Inner {
-            world,
+        let identity = prepare_identity(&context)?;
+        context
+            .is_joining
+            .store(identity.pending_join.is_some(), Relaxed);
+        let inner = Arc::new(NodeInner {
+            context,
             identity: Mutex::new(identity),
-            life: watch::Sender::new(None),
-            work: watch::Sender::new(None),
-            changing: tokio::sync::Mutex::default(),
-            writing: Arc::default(),
-            more: Notify::new(),
-            lapsed: Notify::new(),
-            lobby: tokio::sync::Mutex::default(),
-            sought: watch::Sender::default(),
+            active_member: watch::Sender::new(None),
+            operation: watch::Sender::new(None),
+            membership_lock: tokio::sync::Mutex::default(),
+            identity_write_lock: Arc::default(),
+            join_updated: Notify::new(),
+            lease_expired: Notify::new(),
+            bootstrap_transport: tokio::sync::Mutex::default(),
+            bootstrap_status: watch::Sender::default(),
             failure: watch::Sender::new(None),
             is_stopping: watch::Sender::new(false),
-            had_life: AtomicBool::new(false),
+            has_bound_before: AtomicBool::new(false),
             tasks: Mutex::default(),
         });
         let node = Self { inner };
-        node.carry_on().await?;
-        node.inner.spawn(Arc::clone(&node.inner).revive());
+        node.resume().await?;
+        node.inner
+            .spawn(Arc::clone(&node.inner).rejoin_on_lease_expiry());
         Ok(node)
     }
 
-    /// Goes on from what the disk says.
-    async fn carry_on(&self) -> Result<(), NodeError> {
+    /// Resumes from the persisted identity: runs as a member, bootstraps or continues a pending
+    /// join.
+    async fn resume(&self) -> Result<(), NodeError> {
         let identity = self.inner.identity();
-        self.inner.world.discard_stores(&identity).await?;
-        let next = self.next_standing(&identity.standing)?;
+        self.inner.context.discard_stores(&identity).await?;
+        let next = self.initial_state(&identity.state)?;
         if let Some(next) = next {
             self.inner
-                .change(|identity| identity.standing = next)
+                .update_identity(|identity| identity.state = next)
                 .await?;
         }
         if self.inner.identity().membership().is_some() {
-            self.inner.live().await?;
+            self.inner.start_incarnation().await?;
         }
-        if let Some(lookout) = self.inner.world.settings.beginning.lookout() {
-            self.inner.open_lobby().await?;
+        if let Some(discovery) = self.inner.context.settings.bootstrap_mode.discovery() {
+            self.inner.start_bootstrap_server().await?;
             let inner = Arc::clone(&self.inner);
             self.inner
-                .spawn(bootstrapper::run(inner, Arc::clone(lookout)));
+                .spawn(bootstrapper::run(inner, Arc::clone(discovery)));
         }
-        if let Some(pending) = identity.joining {
+        if let Some(pending) = identity.pending_join {
             let inner = Arc::clone(&self.inner);
             self.inner.spawn(join::run(inner, pending.node));
         }
         Ok(())
     }
 
-    /// What a node that is in no cluster yet begins as.
-    fn next_standing(
-        &self,
-        standing: &MembershipState,
-    ) -> Result<Option<MembershipState>, NodeError> {
-        let world = &self.inner.world;
-        Ok(match (standing, &world.settings.beginning) {
-            (MembershipState::Fresh, BootstrapMode::Together(_)) => {
-                Some(MembershipState::Waiting(Candidacy {
-                    node: new_node_id(world),
-                    only_joins: false,
+    /// The state that the bootstrap mode prescribes for a node that has never been in a cluster.
+    /// `None` means no change.
+    fn initial_state(&self, state: &MembershipState) -> Result<Option<MembershipState>, NodeError> {
+        let context = &self.inner.context;
+        Ok(match (state, &context.settings.bootstrap_mode) {
+            (MembershipState::Fresh, BootstrapMode::Discovery(_)) => {
+                Some(MembershipState::Bootstrapping(Candidacy {
+                    node: new_node_id(context),
+                    is_join_only: false,
                     promise: None,
                     has_claimed: false,
                 }))
             }
-            (MembershipState::Fresh | MembershipState::Waiting(_), BootstrapMode::Alone) => {
-                if let Some(founder) = standing.promised_to() {
+            (
+                MembershipState::Fresh | MembershipState::Bootstrapping(_),
+                BootstrapMode::SingleNode,
+            ) => {
+                if let Some(founder) = state.promised_founder() {
                     let founder = founder.clone();
-                    return Err(NodeError::Promised { founder });
+                    return Err(NodeError::AlreadyPromised { founder });
                 }
-                Some(MembershipState::In(lone_membership(world, standing)?))
+                Some(MembershipState::InCluster(single_node_membership(
+                    context, state,
+                )?))
             }
             _ => None,
         })
     }
 
-    /// The core of the present life; none while the node is in no cluster.
+    /// The handle to the replicated cluster state, or `None` while the node is not in a cluster.
     pub fn core(&self) -> Option<Core> {
-        self.inner.life().map(|life| life.core.clone())
+        self.inner.active_member().map(|active| active.core.clone())
     }
 
     pub fn timing(&self) -> &Timing {
-        &self.inner.world.settings.timing
+        &self.inner.context.settings.timing
     }
 
     pub fn identity(&self) -> NodeIdentity {
@@ -240,73 +257,81 @@ impl CoreNode {
 
     pub fn phase(&self) -> Phase {
         let identity = self.inner.identity();
-        let leaves = matches!(
-            *self.inner.work.borrow(),
+        let is_leaving = matches!(
+            *self.inner.operation.borrow(),
             Some(MembershipOperation {
-                step: OperationStep::HandingOver | OperationStep::Leaving,
+                step: OperationStep::TransferringLeadership | OperationStep::Leaving,
                 outcome: None,
                 ..
             })
         );
-        match identity.standing {
-            MembershipState::In(_) if leaves || self.inner.is_retiring() => Phase::Leaving,
-            MembershipState::In(Membership {
+        match identity.state {
+            MembershipState::InCluster(_) if is_leaving || self.inner.is_retiring() => {
+                Phase::Leaving
+            }
+            MembershipState::InCluster(Membership {
                 stage: MemberStage::Joining,
                 ..
             }) => Phase::Joining,
-            _ if identity.joining.is_some() => Phase::Joining,
-            MembershipState::In(_) => Phase::Member,
-            MembershipState::Fresh | MembershipState::Waiting(_) => Phase::Idle,
-            MembershipState::Out { .. } => Phase::Removed,
+            _ if identity.pending_join.is_some() => Phase::Joining,
+            MembershipState::InCluster(_) => Phase::Member,
+            MembershipState::Fresh | MembershipState::Bootstrapping(_) => Phase::Idle,
+            MembershipState::Removed { .. } => Phase::Removed,
         }
     }
 
-    /// The join or leave that runs, or ended last.
-    pub fn watch_work(&self) -> watch::Receiver<Option<MembershipOperation>> {
-        self.inner.work.subscribe()
+    /// Watches the running or most recent join or leave.
+    pub fn watch_operation(&self) -> watch::Receiver<Option<MembershipOperation>> {
+        self.inner.operation.subscribe()
     }
 
-    /// Whether the cluster knows that this life has begun.
+    /// Whether the cluster has registered the current incarnation as up.
     pub fn is_up(&self) -> bool {
-        let life = self.inner.life();
-        life.is_some_and(|life| *life.outlook.borrow() == IncarnationStatus::Up)
+        let active = self.inner.active_member();
+        active.is_some_and(|active| *active.status.borrow() == IncarnationStatus::Up)
     }
 
-    /// Whether this core has read its part of the message log, which a restart may take a while
-    /// for. Others may need its vote there.
-    pub fn has_log(&self) -> bool {
-        let is_there = |life: Arc<ActiveMember>| {
-            let layout = life.core.read_stale(|state| LogLayout::of(state.view()));
-            layout.value.is_none() || life.shards.are_open()
+    /// Whether this core has opened its message log shards, which can take a while after a restart.
+    /// Until then it cannot vote in them.
+    pub fn is_message_log_open(&self) -> bool {
+        let is_open = |active: Arc<ActiveMember>| {
+            let layout = active
+                .core
+                .read_stale(|state| LogLayout::from_view(state.view()));
+            layout.value.is_none() || active.shards.are_open()
         };
-        self.inner.life().is_some_and(is_there)
+        self.inner.active_member().is_some_and(is_open)
     }
 
-    /// Until when this node may serve clients; none before its first lease.
-    pub fn serves_until(&self) -> Option<Instant> {
-        *self.inner.life()?.serves_until.borrow()
+    /// When this node's lease to serve clients expires; `None` before its first lease.
+    pub fn lease_deadline(&self) -> Option<Instant> {
+        *self.inner.active_member()?.lease_deadline.borrow()
     }
 
-    pub fn stand(&self) -> Option<SyncGeneration> {
-        self.inner.life().map(|life| life.stand())
+    /// A value that changes whenever the broker must register its clients with the cluster again.
+    pub fn sync_generation(&self) -> Option<SyncGeneration> {
+        self.inner
+            .active_member()
+            .map(|active| active.sync_generation())
     }
 
-    /// Waits until all nodes that serve clients have heeded what was decided up to there.
-    pub async fn heeded_by_all(&self, revision: Revision) {
-        let Some(life) = self.inner.life() else {
+    /// Waits until every node that serves clients has applied `revision`, or this incarnation
+    /// stops.
+    pub async fn wait_applied_by_all(&self, revision: Revision) {
+        let Some(active) = self.inner.active_member() else {
             return;
         };
-        let mut watermark = life.watermark.clone();
-        // A closed channel means that the life is over.
+        let mut watermark = active.watermark.clone();
+        // A closed channel means that the incarnation has stopped.
         let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
     }
 
-    /// How many connections and requests of other nodes were refused.
-    pub fn refusals(&self) -> u64 {
-        self.inner.world.refusals.count()
+    /// Number of connections and requests from other nodes that were refused.
+    pub fn refusal_count(&self) -> u64 {
+        self.inner.context.refusals.count()
     }
 
-    /// Waits until the node cannot go on; for ever if that never happens.
+    /// Waits for a fatal error and returns its message. Stays pending while the node is healthy.
     pub async fn failed(&self) -> String {
         let mut failure = self.inner.failure.subscribe();
         loop {
@@ -314,47 +339,48 @@ impl CoreNode {
                 return failure;
             }
             if failure.changed().await.is_err() {
-                return String::from("the node is gone");
+                return String::from("the node has shut down");
             }
         }
     }
 
-    /// Stops without leaving the cluster; returns when all is let go of.
+    /// Stops the node without leaving the cluster, and waits for its tasks and disk writes to
+    /// finish.
     pub async fn shutdown(&self) {
         self.inner.is_stopping.send_replace(true);
         {
-            let _changing = self.inner.changing.lock().await;
-            if let Some(life) = self.inner.life() {
-                life.say_down().await;
+            let _membership_guard = self.inner.membership_lock.lock().await;
+            if let Some(active) = self.inner.active_member() {
+                active.report_down().await;
             }
-            self.inner.end_life().await;
+            self.inner.stop_incarnation().await;
         }
-        let tasks = std::mem::take(&mut *self.inner.tasks());
+        let tasks = std::mem::take(&mut *self.inner.lock_tasks());
         for task in tasks {
-            // What it ended with has been said by it.
+            // A task reports its own failure.
             let _ = task.await;
         }
-        let _written = self.inner.writing.lock().await;
+        let _write_guard = self.inner.identity_write_lock.lock().await;
     }
 }
 
-impl Inner {
+impl NodeInner {
     pub(crate) fn identity(&self) -> NodeIdentity {
-        self.lock().clone()
+        self.lock_identity().clone()
     }
 
-    /// The cluster has decided that this node is to go.
+    /// Whether the cluster has committed to removing this node.
     fn is_retiring(&self) -> bool {
-        self.life().is_some_and(|life| {
-            let member = life
+        self.active_member().is_some_and(|active| {
+            let member = active
                 .core
-                .read_stale(|state| state.view().member(life.node).cloned());
+                .read_stale(|state| state.view().member(active.node).cloned());
             member.value.is_some_and(|member| member.retiring)
         })
     }
 
-    pub(crate) fn life(&self) -> Option<Arc<ActiveMember>> {
-        self.life.borrow().clone()
+    pub(crate) fn active_member(&self) -> Option<Arc<ActiveMember>> {
+        self.active_member.borrow().clone()
     }
 
     /// Starts the Raft groups, transport and background tasks of the current incarnation.
@@ -362,142 +388,157 @@ impl Inner {
     /// An unboxed future is compiled in the crate that polls it, together with every task that it
     /// spawns. That would put openraft in the `node` crate, which `release` does not optimize.
     #[inline(never)]
-    pub(crate) fn live(self: &Arc<Self>) -> BoxFuture<'_, Result<Arc<ActiveMember>, NodeError>> {
-        Box::pin(self.start_incarnation())
+    pub(crate) fn start_incarnation(
+        self: &Arc<Self>,
+    ) -> BoxFuture<'_, Result<Arc<ActiveMember>, NodeError>> {
+        Box::pin(self.start_incarnation_unboxed())
     }
 
-    async fn start_incarnation(self: &Arc<Self>) -> Result<Arc<ActiveMember>, NodeError> {
+    async fn start_incarnation_unboxed(self: &Arc<Self>) -> Result<Arc<ActiveMember>, NodeError> {
         let identity = self.identity();
         let Some(membership) = identity.membership() else {
-            return Err(NodeError::Failed(String::from("the node is in no cluster")));
+            return Err(NodeError::Failed(String::from(
+                "the node is not in a cluster",
+            )));
         };
-        self.close_lobby().await;
+        self.stop_bootstrap_server().await;
         let socket = self.bind().await?;
-        let life =
-            ActiveMember::begin(&self.world, membership, identity.incarnation, socket).await?;
-        self.life.send_replace(Some(Arc::clone(&life)));
-        if let MemberStage::Forming(key) = &membership.stage {
-            let forming = init::run(
+        let active =
+            ActiveMember::start(&self.context, membership, identity.incarnation, socket).await?;
+        self.active_member.send_replace(Some(Arc::clone(&active)));
+        if let MemberStage::Forming(ca_key) = &membership.stage {
+            let init_task = init::run(
                 Arc::clone(self),
-                Arc::clone(&life),
+                Arc::clone(&active),
                 membership.clone(),
-                key.clone(),
+                ca_key.clone(),
             );
-            life.spawn(forming).await;
+            active.spawn(init_task).await;
         }
         if membership.stage == MemberStage::Joining {
-            life.spawn(promotion::arrive(Arc::clone(self), Arc::clone(&life)))
+            active
+                .spawn(promotion::run(Arc::clone(self), Arc::clone(&active)))
                 .await;
         }
-        let log = shards::run(Arc::clone(self), Arc::clone(&life));
-        life.spawn(log).await;
-        let (inner, watched) = (Arc::clone(self), Arc::clone(&life));
-        self.spawn(async move { inner.watch(watched).await });
-        life.spawn(leader_logging::tell(Arc::clone(&life))).await;
-        let renewer = certificates::keep(Arc::clone(self), Arc::clone(&life));
-        life.spawn(renewer).await;
-        let (inner, kept) = (Arc::clone(self), Arc::clone(&life));
-        life.spawn(async move { inner.keep_hints(kept).await })
+        let shards_task = shards::run(Arc::clone(self), Arc::clone(&active));
+        active.spawn(shards_task).await;
+        let (inner, active_clone) = (Arc::clone(self), Arc::clone(&active));
+        self.spawn(async move { inner.supervise(active_clone).await });
+        active.spawn(leader_logging::run(Arc::clone(&active))).await;
+        let renewal_task = certificates::run(Arc::clone(self), Arc::clone(&active));
+        active.spawn(renewal_task).await;
+        let (inner, active_clone) = (Arc::clone(self), Arc::clone(&active));
+        active
+            .spawn(async move { inner.persist_peer_hints(active_clone).await })
             .await;
-        Ok(life)
+        Ok(active)
     }
 
-    /// A life after another one waits until that has let go of the socket.
+    /// Binds the transport socket. After the first time, retries until the previous transport has
+    /// released the port.
     pub(crate) async fn bind(&self) -> Result<Arc<dyn AsyncUdpSocket>, NodeError> {
-        let until = Instant::now() + REBIND;
-        let had_life = self.had_life.swap(true, Relaxed);
+        let deadline = Instant::now() + REBIND_TIMEOUT;
+        let has_bound_before = self.has_bound_before.swap(true, Relaxed);
         loop {
-            match self.world.surroundings.bind() {
+            match self.context.platform.bind() {
                 Err(error)
-                    if had_life
+                    if has_bound_before
                         && error.kind() == io::ErrorKind::AddrInUse
-                        && Instant::now() < until =>
+                        && Instant::now() < deadline =>
                 {
-                    tokio::time::sleep(REBIND_PAUSE).await;
+                    tokio::time::sleep(REBIND_RETRY_DELAY).await;
                 }
-                bound => return bound.map_err(NodeError::Socket),
+                result => return result.map_err(NodeError::Socket),
             }
         }
     }
 
-    /// Ends the present life, if there is one.
-    pub(crate) async fn end_life(&self) {
-        self.close_lobby().await;
-        if let Some(life) = self.life.send_replace(None) {
-            life.end().await;
+    /// Stops the current incarnation and the bootstrap server, if they are running.
+    pub(crate) async fn stop_incarnation(&self) {
+        self.stop_bootstrap_server().await;
+        if let Some(active) = self.active_member.send_replace(None) {
+            active.shutdown().await;
         }
     }
 
-    pub(crate) fn fail(&self, why: String) {
+    /// Records a fatal error for `CoreNode::failed`. Only the first one is kept.
+    pub(crate) fn fail(&self, reason: String) {
         self.failure.send_if_modified(|failure| {
             let is_first = failure.is_none();
             if is_first {
-                *failure = Some(why);
+                *failure = Some(reason);
             }
             is_first
         });
     }
 
-    /// Acts on how a life ends that nobody here ended.
-    async fn watch(self: Arc<Self>, life: Arc<ActiveMember>) {
-        let mut outlook = life.outlook.clone();
-        let mut lives = self.life.subscribe();
+    /// Reacts when an incarnation ends unexpectedly: on a Raft failure, lease expiry, removal, or
+    /// when a later incarnation supersedes it.
+    async fn supervise(self: Arc<Self>, active: Arc<ActiveMember>) {
+        let mut status = active.status.clone();
+        let mut active_rx = self.active_member.subscribe();
         loop {
             tokio::select! {
                 biased;
-                it = lives.wait_for(|present| !present.as_ref().is_some_and(|it| Arc::ptr_eq(it, &life))) => {
-                    drop(it);
+                result = active_rx.wait_for(|current| !current.as_ref().is_some_and(|other| Arc::ptr_eq(other, &active))) => {
+                    drop(result);
                     return;
                 }
-                failure = life.core.failed() => return self.fail(failure.to_string()),
-                it = outlook.changed() => if it.is_err() { return },
+                failure = active.core.failed() => return self.fail(failure.to_string()),
+                result = status.changed() => if result.is_err() { return },
             }
-            let now = outlook.borrow_and_update().clone();
-            match now {
-                IncarnationStatus::Unannounced | IncarnationStatus::Up => {}
-                IncarnationStatus::Lapsed => return self.lapsed.notify_one(),
-                IncarnationStatus::Removed => return self.retire(&life).await,
-                IncarnationStatus::Outlived { detail } => return self.stop_for_good(&detail).await,
+            let new_status = status.borrow_and_update().clone();
+            match new_status {
+                IncarnationStatus::Unregistered | IncarnationStatus::Up => {}
+                IncarnationStatus::LeaseExpired => return self.lease_expired.notify_one(),
+                IncarnationStatus::Removed => return self.handle_removal(&active).await,
+                IncarnationStatus::Superseded { detail } => {
+                    return self.stop_as_superseded(&detail).await;
+                }
             }
         }
     }
 
-    /// The cluster has removed this node; its data has no worth any more.
-    pub(crate) async fn retire(self: &Arc<Self>, life: &Arc<ActiveMember>) {
-        let _changing = self.changing.lock().await;
-        let is_present = self
-            .life()
-            .is_some_and(|present| Arc::ptr_eq(&present, life));
-        if !is_present {
+    /// Persists that the cluster has removed this node, stops the incarnation and deletes its
+    /// stores.
+    pub(crate) async fn handle_removal(self: &Arc<Self>, active: &Arc<ActiveMember>) {
+        let _membership_guard = self.membership_lock.lock().await;
+        let is_current = self
+            .active_member()
+            .is_some_and(|current| Arc::ptr_eq(&current, active));
+        if !is_current {
             return;
         }
-        let is_leaving = |work: &MembershipOperation| !work.step.is_joining();
-        if self.work.borrow().as_ref().is_some_and(is_leaving) {
-            tracing::info!("this node has left its cluster");
+        let is_leaving = |operation: &MembershipOperation| !operation.step.is_joining();
+        if self.operation.borrow().as_ref().is_some_and(is_leaving) {
+            tracing::info!("left the cluster");
         } else {
-            tracing::warn!("this node was removed from its cluster and serves no more");
+            tracing::warn!(
+                "this node was removed from the cluster; stopping service and deleting its Raft data"
+            );
         }
-        if let Err(error) = self.step_out().await {
+        if let Err(error) = self.persist_removal().await {
             return self.fail(error.to_string());
         }
-        self.end_life().await;
-        self.work.send_if_modified(|work| match work {
-            Some(work) if work.outcome.is_none() && work.step.is_joining() => {
-                work.outcome = Some(Err(JoinError::Removed.into()));
-                true
-            }
-            _ => false,
-        });
-        if let Err(error) = self.world.discard_stores(&self.identity()).await {
+        self.stop_incarnation().await;
+        self.operation
+            .send_if_modified(|operation| match operation {
+                Some(operation) if operation.outcome.is_none() && operation.step.is_joining() => {
+                    operation.outcome = Some(Err(JoinError::Removed.into()));
+                    true
+                }
+                _ => false,
+            });
+        if let Err(error) = self.context.discard_stores(&self.identity()).await {
             self.fail(error.to_string());
         }
     }
 
     pub(crate) fn set_identity(&self, identity: NodeIdentity) {
-        *self.lock() = identity;
+        *self.lock_identity() = identity;
     }
 
-    fn lock(&self) -> MutexGuard<'_, NodeIdentity> {
+    fn lock_identity(&self) -> MutexGuard<'_, NodeIdentity> {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -513,7 +554,7 @@ impl Clone for CoreNode {
 impl fmt::Debug for CoreNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CoreNode")
-            .field("name", &self.inner.world.settings.name)
+            .field("name", &self.inner.context.settings.name)
             .finish_non_exhaustive()
     }
 }

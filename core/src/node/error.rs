@@ -1,3 +1,5 @@
+//! Fatal errors of a core node. The messages are shown to operators, mostly at startup.
+
 use std::io;
 
 use quorate_model::cluster::ClusterName;
@@ -10,7 +12,7 @@ use quorate_transport::{CaError, CredentialsError, TransportError};
 use crate::node::platform::DiskError;
 use crate::state::core::StartError;
 
-/// Why a node did not start, or cannot go on.
+/// Why a node failed to start or cannot continue.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error("{0}")]
@@ -19,7 +21,7 @@ pub enum NodeError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Start(#[from] StartError),
-    #[error("the socket for other nodes was not opened: {0}")]
+    #[error("failed to bind the cluster transport socket: {0}")]
     Socket(io::Error),
     #[error(transparent)]
     Transport(#[from] TransportError),
@@ -28,40 +30,44 @@ pub enum NodeError {
     #[error(transparent)]
     Authority(#[from] CaError),
     #[error(
-        "this node is {stored}, and its configuration says {configured}; a name is chosen once"
+        "the data directory belongs to node {stored}, but node.name is {configured}; a node \
+         cannot be renamed, so restore node.name or use another data directory"
     )]
-    OtherName {
+    NameMismatch {
         stored: NodeName,
         configured: NodeName,
     },
-    #[error("this node joined as {stored}, and its configuration says {configured}")]
-    OtherRoles { stored: Roles, configured: Roles },
     #[error(
-        "this node is in the cluster {stored}, and its configuration says {configured}; \
-         a cluster keeps its name"
+        "this node joined as {stored}, but node.roles is {configured}; restore node.roles, or \
+         leave the cluster before changing it"
     )]
-    OtherCluster {
+    RolesMismatch { stored: Roles, configured: Roles },
+    #[error(
+        "this node is in cluster {stored}, but cluster.name is {configured}; a cluster cannot be \
+         renamed, so restore cluster.name"
+    )]
+    ClusterNameMismatch {
         stored: ClusterName,
         configured: ClusterName,
     },
-    #[error("transport.cert is for {certificate}, and this node is {name} with the roles {roles}")]
-    OtherCertificate {
+    #[error("transport.cert is for {certificate}, but this node is {name} with roles {roles}")]
+    CertificateMismatch {
         certificate: String,
         name: NodeName,
         roles: Roles,
     },
     #[error(
-        "this node has promised to form a cluster with {founder}, and its configuration says that \
-         it forms one alone"
+        "this node promised during bootstrap to form a cluster with {founder}, but is now \
+         configured to form one on its own"
     )]
-    Promised { founder: NodeName },
+    AlreadyPromised { founder: NodeName },
     #[error("the Raft store of node {node} is missing. {advice}", advice = RECOVERY_ADVICE)]
-    LogLost { node: NodeId },
+    StoreMissing { node: NodeId },
     #[error(
-        "another life of this node has begun: its data directory was copied, or set back to an \
-         older state"
+        "the cluster knows a later incarnation of this node: its data directory was copied or \
+         restored from an older backup"
     )]
-    Outlived,
+    Superseded,
     #[error("{0}")]
     Failed(String),
 }

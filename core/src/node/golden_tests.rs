@@ -1,4 +1,5 @@
-//! What stands on disks and goes over wires must be read by later builds.
+//! Golden-file tests for the node identity and the admission and control messages: later builds
+//! must be able to read what earlier ones wrote to disk or sent over the network.
 
 #![allow(clippy::unwrap_used)]
 
@@ -21,11 +22,11 @@ use quorate_transport::admission::{
     PeerHint, Proof, StoredCredentials,
 };
 
-fn name() -> NodeName {
+fn sample_name() -> NodeName {
     NodeName::new("core1@10.0.0.1").unwrap()
 }
 
-fn peer() -> PeerHint {
+fn sample_peer() -> PeerHint {
     PeerHint {
         node: NodeId::new(2),
         name: NodeName::new("core2@10.0.0.2").unwrap(),
@@ -34,12 +35,12 @@ fn peer() -> PeerHint {
     }
 }
 
-fn identity() -> NodeIdentity {
+fn sample_identity() -> NodeIdentity {
     NodeIdentity {
-        is_outlived: false,
-        name: name(),
+        is_superseded: false,
+        name: sample_name(),
         incarnation: Incarnation::new(7),
-        standing: MembershipState::In(Membership {
+        state: MembershipState::InCluster(Membership {
             cluster: ClusterId::new(9),
             cluster_name: ClusterName::new("quorate").unwrap(),
             configured_name: ClusterName::new("mine").unwrap(),
@@ -51,14 +52,14 @@ fn identity() -> NodeIdentity {
                 key: SecretKey::new(vec![4, 5]),
                 certificate: vec![6, 7],
                 authorities: vec![(1, vec![8, 9])],
-                issued: Timestamp::new(1_700_000_000_000),
+                issued_at: Timestamp::new(1_700_000_000_000),
             },
-            peers: vec![peer()],
+            peers: vec![sample_peer()],
         }),
-        joining: Some(PendingJoin {
-            named: vec!["10.0.0.2:4370".to_owned()],
+        pending_join: Some(PendingJoin {
+            seed_addresses: vec!["10.0.0.2:4370".to_owned()],
             cluster: Some(ClusterId::new(7)),
-            cores: vec![peer()],
+            cores: vec![sample_peer()],
             token: Some(SecretKey::new(b"qrt1-x".to_vec())),
             node: NodeId::new(11),
             key: SecretKey::new(vec![10]),
@@ -67,18 +68,18 @@ fn identity() -> NodeIdentity {
     }
 }
 
-fn application() -> AdmissionRequest {
+fn admit_request() -> AdmissionRequest {
     AdmissionRequest::Admit(JoinApplication {
         protocols: ProtocolRange { min: 1, max: 3 },
         candidate: Candidate {
             id: NodeId::new(1),
-            name: name(),
+            name: sample_name(),
             roles: Roles::Core,
             key: [3; 32],
             addresses: vec!["10.0.0.1:4370".to_owned()],
             version: "0.1.0".to_owned(),
         },
-        possession: vec![2; 64],
+        key_proof: vec![2; 64],
         proof: Proof::Token {
             id: TokenId::new(5),
             signature: vec![1; 64],
@@ -87,30 +88,30 @@ fn application() -> AdmissionRequest {
     })
 }
 
-fn admitted() -> AdmissionResponse {
+fn admitted_response() -> AdmissionResponse {
     AdmissionResponse::Admitted(Box::new(Admitted {
         cluster: ClusterId::new(9),
         cluster_name: ClusterName::new("quorate").unwrap(),
         election_slot: Some(1),
         certificate: vec![1, 2],
         authorities: vec![(2, vec![3]), (1, vec![4])],
-        peers: vec![peer()],
+        peers: vec![sample_peer()],
     }))
 }
 
-fn cores() -> AdmissionResponse {
+fn cores_response() -> AdmissionResponse {
     AdmissionResponse::Cores(KnownCores {
         cluster: ClusterId::new(7),
         cluster_name: ClusterName::new("quorate").unwrap(),
-        cores: vec![peer()],
-        cookie_tag: Some(vec![7; 32]),
+        cores: vec![sample_peer()],
+        cookie_proof: Some(vec![7; 32]),
     })
 }
 
-fn report() -> ControlResponse {
+fn report_response() -> ControlResponse {
     ControlResponse::Report(NodeReport {
         node: NodeId::new(1),
-        name: name(),
+        name: sample_name(),
         role: Role::Follower,
         term: 4,
         leader: Some(NodeId::new(2)),
@@ -123,7 +124,8 @@ fn report() -> ControlResponse {
     })
 }
 
-fn check(file: &str, bytes: &[u8]) {
+/// Compares `bytes` with a golden file. With `QUORATE_WRITE_GOLDEN` set, creates a missing file.
+fn assert_golden(file: &str, bytes: &[u8]) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("src/node/golden")
         .join(file);
@@ -131,46 +133,50 @@ fn check(file: &str, bytes: &[u8]) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, bytes).unwrap();
     }
-    assert_eq!(fs::read(&path).unwrap(), bytes, "{file} has changed");
+    assert_eq!(
+        fs::read(&path).unwrap(),
+        bytes,
+        "encoding differs from golden file {file}"
+    );
 }
 
 #[test]
-fn the_formats_stay_as_they_are() {
-    check("identity.v1.bin", &identity().encode());
-    check("application.v1.bin", &application().encode());
-    check("cores.v1.bin", &cores().encode());
-    check("admitted.v1.bin", &admitted().encode());
-    let refused = AdmissionResponse::Refused(AdmissionRefusal::WrongProof);
-    check("refused.v1.bin", &refused.encode());
+fn encodings_match_golden_files() {
+    assert_golden("identity.v1.bin", &sample_identity().encode());
+    assert_golden("application.v1.bin", &admit_request().encode());
+    assert_golden("cores.v1.bin", &cores_response().encode());
+    assert_golden("admitted.v1.bin", &admitted_response().encode());
+    let refused = AdmissionResponse::Refused(AdmissionRefusal::InvalidProof);
+    assert_golden("refused.v1.bin", &refused.encode());
     let leave = ControlRequest::Leave {
         node: NodeId::new(1),
     };
-    check("leave.v1.bin", &leave.encode());
-    check("report.v1.bin", &report().encode());
+    assert_golden("leave.v1.bin", &leave.encode());
+    assert_golden("report.v1.bin", &report_response().encode());
 }
 
 #[test]
-fn what_was_written_is_read_and_what_was_not_is_refused() {
-    let bytes = identity().encode();
-    assert_eq!(NodeIdentity::decode(&bytes), Ok(identity()));
-    for at in 0..bytes.len() {
-        let mut broken = bytes.clone();
-        broken[at] ^= 1;
-        assert!(NodeIdentity::decode(&broken).is_err());
+fn decoding_round_trips_and_rejects_corrupt_input() {
+    let bytes = sample_identity().encode();
+    assert_eq!(NodeIdentity::decode(&bytes), Ok(sample_identity()));
+    for index in 0..bytes.len() {
+        let mut corrupted = bytes.clone();
+        corrupted[index] ^= 1;
+        assert!(NodeIdentity::decode(&corrupted).is_err());
     }
-    let application_bytes = application().encode();
+    let request_bytes = admit_request().encode();
     assert_eq!(
-        AdmissionRequest::decode(&application_bytes),
-        Ok(application())
+        AdmissionRequest::decode(&request_bytes),
+        Ok(admit_request())
     );
-    assert!(ControlRequest::decode(&application_bytes).is_err());
+    assert!(ControlRequest::decode(&request_bytes).is_err());
 }
 
 #[test]
-fn secrets_do_not_show() {
-    let shown = format!("{:?} {:?}", identity(), application());
+fn debug_output_hides_secrets() {
+    let debug_output = format!("{:?} {:?}", sample_identity(), admit_request());
     assert!(
-        !shown.contains("qrt1-x") && !shown.contains("[4, 5]"),
-        "{shown}"
+        !debug_output.contains("qrt1-x") && !debug_output.contains("[4, 5]"),
+        "{debug_output}"
     );
 }

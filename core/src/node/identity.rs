@@ -1,4 +1,5 @@
-//! Who a node is, as it stands on its disk.
+//! A core's persistent identity: its name, incarnation, cluster membership, credentials and any
+//! pending join. These types define an on-disk format.
 
 use std::fmt;
 
@@ -14,158 +15,169 @@ use quorate_transport::admission::{PeerHint, StoredCredentials};
 use quorate_transport::{CaError, CertificateAuthority};
 use rkyv::{Archive, Deserialize, Serialize};
 
-const IDENTITY: Format = Format::new(*b"QIDN", 1);
+const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 1);
 
-/// All that a node knows of itself before it reads the replicated state. It is
-/// written as a whole, so that each change of it happens or does not.
+/// Everything a node knows about itself before it reads the replicated state. It is written as a
+/// whole, so every change is atomic.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeIdentity {
     pub name: NodeName,
-    /// Of the present life, or the last one.
+    /// The current or most recent incarnation. Increases on every restart and after a lease expiry.
     pub incarnation: Incarnation,
-    pub standing: MembershipState,
-    /// A join that was begun and has neither succeeded nor been refused.
-    pub joining: Option<PendingJoin>,
-    /// The cluster knew a later life than the one that began here. This node does not start again:
-    /// counting on, it would come to a life that the others let in.
-    pub is_outlived: bool,
+    pub state: MembershipState,
+    /// A join that has started and has neither succeeded nor been refused.
+    pub pending_join: Option<PendingJoin>,
+    /// Set when the cluster knew a later incarnation of this node, which means that this data is a
+    /// stale copy. The node then refuses to start: repeated restarts would eventually reach an
+    /// incarnation that the cluster accepts.
+    pub is_superseded: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MembershipState {
-    /// Never was in a cluster.
+    /// Has never been in a cluster.
     Fresh,
-    /// In a cluster, or about to be.
-    In(Membership),
-    /// Was in a cluster and is no more. It forms none of its own accord.
-    Out {
+    /// In a cluster, or in the process of forming or joining one.
+    InCluster(Membership),
+    /// Has left a cluster or was removed from it. Does not form a new one automatically.
+    Removed {
         cluster: ClusterName,
-        /// The one that somebody has had it form since, if that has not come to an end.
-        claims: Option<ClusterId>,
+        /// The ID chosen by an unfinished `quorate node init`, which a retry reuses.
+        claimed_cluster: Option<ClusterId>,
     },
-    /// Looks for others, to join their cluster or to form one with them.
-    Waiting(Candidacy),
+    /// Looking for other cores, to join their cluster or form one with them.
+    Bootstrapping(Candidacy),
 }
 
 impl MembershipState {
-    /// With whom else it has promised to form a cluster.
-    pub(crate) fn promised_to(&self) -> Option<&NodeName> {
-        let Self::Waiting(candidacy) = self else {
+    /// The other node with which this one has promised to form a cluster, if any.
+    pub(crate) fn promised_founder(&self) -> Option<&NodeName> {
+        let Self::Bootstrapping(candidacy) = self else {
             return None;
         };
         let promise = candidacy.promise.as_ref();
-        let given = promise.filter(|promise| promise.founder != candidacy.node)?;
-        Some(&given.founder_name)
+        let to_other_node = promise.filter(|promise| promise.founder != candidacy.node)?;
+        Some(&to_other_node.founder_name)
     }
 }
 
-/// Who a node is to others before it is in a cluster.
+/// A node's persistent state during bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Candidacy {
     pub node: NodeId,
-    /// It has been in a cluster before: others may count on what it has promised then.
-    pub only_joins: bool,
-    /// To form one cluster and no other.
+    /// Set if the node has been in a cluster before. It must not help to form another, because
+    /// other nodes may rely on the promise it gave then.
+    pub is_join_only: bool,
+    /// The one cluster that this node has agreed to form.
     pub promise: Option<BootstrapPromise>,
-    /// Something outside may remember the cluster that this node has promised itself to form. It holds
-    /// on to that, whoever else is there: no other could be formed.
+    /// Set once the discovery backend may have recorded this node's cluster as the only one. The
+    /// node must then keep its promise, because no other cluster could be formed.
     pub has_claimed: bool,
 }
 
+/// A node's ID, roles and credentials in one cluster.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Membership {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
-    /// What this node's configuration called its cluster when it came into this one:
-    /// a node that joined may always have had another name for the one it formed.
+    /// The configured `cluster.name` when the node entered this cluster. It may differ from
+    /// `cluster_name`, because a node that joined may be configured with the name of the cluster it
+    /// first formed.
     pub configured_name: ClusterName,
     pub node: NodeId,
     pub roles: Roles,
+    /// Staggers this core's election timeout: a lower slot starts an election sooner.
     pub election_slot: u32,
     pub stage: MemberStage,
     pub credentials: StoredCredentials,
-    /// Where the others were when this node last looked.
+    /// The last known addresses of the other cores.
     pub peers: Vec<PeerHint>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MemberStage {
-    /// It forms the cluster; the key of its authority, until the cluster has it.
+    /// The node is founding the cluster. Holds the CA key until it is committed to the cluster
+    /// state.
     Forming(SecretKey),
-    /// It was admitted and is on its way to a vote.
+    /// Admitted, but not yet promoted to voter.
     Joining,
     Member,
 }
 
-/// What a join goes on with after a crash.
+/// The state needed to resume a join after a crash.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PendingJoin {
-    /// Where the operator said that a core is; what was said last comes first.
-    pub named: Vec<String>,
-    /// The cluster of the cores below. Another one that takes the same proof, as by a
-    /// cookie of both, cannot answer in its place.
+    /// Core addresses given by the operator, newest first.
+    pub seed_addresses: Vec<String>,
+    /// The cluster to which `cores` belong. Prevents another cluster that accepts the same
+    /// credential, such as a shared cookie, from responding in its place.
     pub cluster: Option<ClusterId>,
-    /// The cores by their own account. It is on the disk before this node asks to be
-    /// admitted: while there are none, nobody has admitted it.
+    /// The cores as reported by the target cluster. Persisted before admission is requested, so an
+    /// empty list proves that the node has not been admitted.
     pub cores: Vec<PeerHint>,
-    /// The text of a token; none means the cookie.
+    /// The join token in text form; `None` means that the cookie is used.
     pub token: Option<SecretKey>,
-    /// The identity that it takes on.
+    /// The ID that the node will have in the target cluster.
     pub node: NodeId,
     pub key: SecretKey,
-    /// The operator said that this node's own data may go.
+    /// Whether the operator allowed this node's existing data to be discarded.
     pub may_wipe: bool,
 }
 
 impl NodeIdentity {
     pub fn encode(&self) -> Vec<u8> {
-        frame::seal(IDENTITY, self)
+        frame::encode(IDENTITY_FORMAT, self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        frame::open(IDENTITY, bytes)
+        frame::decode(IDENTITY_FORMAT, bytes)
     }
 
     pub fn membership(&self) -> Option<&Membership> {
-        match &self.standing {
-            MembershipState::In(membership) => Some(membership),
-            MembershipState::Fresh | MembershipState::Out { .. } | MembershipState::Waiting(_) => {
-                None
-            }
+        match &self.state {
+            MembershipState::InCluster(membership) => Some(membership),
+            MembershipState::Fresh
+            | MembershipState::Removed { .. }
+            | MembershipState::Bootstrapping(_) => None,
         }
     }
 }
 
 impl PendingJoin {
+    /// Whether an admission request may already have been sent, and so may have succeeded.
     pub fn may_be_admitted(&self) -> bool {
         !self.cores.is_empty()
     }
 
-    /// Whether the operator's order is the same.
-    pub(crate) fn asks_like(&self, other: &Self) -> bool {
-        (&self.named, &self.token, self.may_wipe) == (&other.named, &other.token, other.may_wipe)
+    /// Whether both joins have the same operator-supplied options.
+    pub(crate) fn has_same_options(&self, other: &Self) -> bool {
+        (&self.seed_addresses, &self.token, self.may_wipe)
+            == (&other.seed_addresses, &other.token, other.may_wipe)
     }
 }
 
-/// The authority that every member trusts: while one replaces another, the older.
+/// Loads the oldest CA, which every member trusts even during a rotation.
 pub(crate) fn oldest_authority(
     cluster: ClusterId,
     state: &ClusterState,
 ) -> Option<Result<CertificateAuthority, CaError>> {
     let first = state.authorities().next()?;
-    Some(restore(cluster, first))
+    Some(restore_authority(cluster, first))
 }
 
-pub(crate) fn authority(
+/// Loads the CA with the given serial from the cluster state.
+pub(crate) fn load_authority(
     cluster: ClusterId,
     state: &ClusterState,
     serial: u32,
 ) -> Option<Result<CertificateAuthority, CaError>> {
-    let found = state.authorities().find(|(found, _)| *found == serial)?;
-    Some(restore(cluster, found))
+    let entry = state
+        .authorities()
+        .find(|(ca_serial, _)| *ca_serial == serial)?;
+    Some(restore_authority(cluster, entry))
 }
 
-fn restore(
+fn restore_authority(
     cluster: ClusterId,
     (serial, authority): (
         u32,
@@ -189,7 +201,7 @@ impl fmt::Debug for Membership {
 impl fmt::Debug for PendingJoin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PendingJoin")
-            .field("named", &self.named)
+            .field("seed_addresses", &self.seed_addresses)
             .field("node", &self.node)
             .finish_non_exhaustive()
     }

@@ -1,4 +1,7 @@
-//! How a life of a core stands with its cluster, which has to know when it begins and ends.
+//! Registers a core's current incarnation with the cluster and detects when the cluster ends it.
+//!
+//! An incarnation is one run of a node, from a start or rejoin until it stops, its lease expires or
+//! it is removed. The cluster rejects requests from older incarnations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,169 +13,180 @@ use quorate_transport::{Backoff, Refusal};
 use tokio::sync::watch;
 
 use crate::membership::admission;
-use crate::node::active_member::{ActiveMember, GOODBYE};
+use crate::node::active_member::{ActiveMember, SHUTDOWN_TIMEOUT};
 use crate::node::core_node::NodeContext;
 use crate::raft::propose::proposer::ProposeError;
 
-/// How often a node without a vote asks others whether it is still wanted.
-const DOUBT_PAUSE: Duration = Duration::from_secs(3);
+/// How often a non-voter contacts the other cores to find out whether it was removed.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How this life stands with the cluster.
+/// The cluster's view of this node's current incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum IncarnationStatus {
-    /// The cluster does not know yet that this life has begun.
-    Unannounced,
+    /// The cluster has not committed this incarnation's `MemberUp` yet.
+    Unregistered,
     Up,
-    /// The cluster has given this life up, after it was not heard of for a lease.
-    Lapsed,
+    /// The leader marked this incarnation down because its lease was not renewed in time.
+    LeaseExpired,
     /// The cluster has removed the node.
     Removed,
-    /// The cluster knows a later life of this node: its data was copied, or
-    /// set back to an older state.
-    Outlived {
+    /// The cluster knows a later incarnation: this node's data was copied or restored from a
+    /// backup.
+    Superseded {
         detail: String,
     },
 }
 
 impl ActiveMember {
-    /// So that nobody has to wait until the lease of a node that served clients is over.
-    pub(crate) async fn say_down(&self) {
-        let serves = self.core.read_stale(|state| {
-            let own = state.view().member(self.node);
-            own.is_some_and(|own| own.roles.is_replicant())
+    /// Marks this node down on shutdown if it serves clients, so that other nodes need not wait for
+    /// its lease to expire.
+    pub(crate) async fn report_down(&self) {
+        let serves_clients = self.core.read_stale(|state| {
+            let member = state.view().member(self.node);
+            member.is_some_and(|member| member.roles.is_replicant())
         });
-        if serves.value && *self.outlook.borrow() == IncarnationStatus::Up {
-            let down = Command::MemberDown {
+        if serves_clients.value && *self.status.borrow() == IncarnationStatus::Up {
+            let command = Command::MemberDown {
                 node: self.node,
                 incarnation: self.transport.incarnation(),
             };
-            // Without a majority, it ends by itself.
-            let _ = self.core.propose_within(down, GOODBYE).await;
+            // Best effort: without a quorum, the lease simply expires.
+            let _ = self
+                .core
+                .propose_with_timeout(command, SHUTDOWN_TIMEOUT)
+                .await;
         }
     }
 }
 
-/// Tells the cluster that this life has begun, again and again until it knows;
-/// then watches whether it is still wanted.
-pub(crate) async fn announce(
-    world: Arc<NodeContext>,
-    life: Arc<ActiveMember>,
+/// Registers this incarnation, retrying until it succeeds, then monitors it. Publishes each change
+/// through `status`, and returns when the incarnation has ended.
+pub(crate) async fn register_and_monitor(
+    context: Arc<NodeContext>,
+    active: Arc<ActiveMember>,
     incarnation: Incarnation,
-    outlook: watch::Sender<IncarnationStatus>,
+    status: watch::Sender<IncarnationStatus>,
 ) {
-    let ended = tokio::select! {
+    let final_status = tokio::select! {
         biased;
-        ended = judged(&life) => ended,
-        ended = announce_until_known(&world, &life, incarnation, &outlook) => ended,
+        final_status = wait_for_peer_refusal(&active) => final_status,
+        final_status = register_and_watch_state(&context, &active, incarnation, &status) => final_status,
     };
-    outlook.send_replace(ended);
+    status.send_replace(final_status);
 }
 
-/// Waits until a core says that this life is over.
-async fn judged(life: &ActiveMember) -> IncarnationStatus {
-    let mut verdict = life.transport.watch_verdict();
-    let judged = verdict.wait_for(Option::is_some).await;
-    let judged = judged.ok().and_then(|verdict| verdict.clone());
-    match judged {
+/// Waits until a core refuses this node's connection because it was removed or superseded.
+async fn wait_for_peer_refusal(active: &ActiveMember) -> IncarnationStatus {
+    let mut refusal_rx = active.transport.watch_eviction();
+    let refusal = refusal_rx.wait_for(Option::is_some).await;
+    let refusal = refusal.ok().and_then(|current| current.clone());
+    match refusal {
         Some(Refusal::Removed { .. }) => IncarnationStatus::Removed,
-        Some(refusal) => outlived(refusal.to_string()),
-        // The transport has ended, and this life with it.
+        Some(refusal) => superseded(refusal.to_string()),
+        // The transport has stopped, so this task is about to be cancelled.
         None => std::future::pending().await,
     }
 }
 
-async fn announce_until_known(
-    world: &NodeContext,
-    life: &ActiveMember,
+/// Registers this incarnation, then waits until the cluster state shows it as down or removed.
+async fn register_and_watch_state(
+    context: &NodeContext,
+    active: &ActiveMember,
     incarnation: Incarnation,
-    outlook: &watch::Sender<IncarnationStatus>,
+    status: &watch::Sender<IncarnationStatus>,
 ) -> IncarnationStatus {
-    let mut changed = life.roster.watch();
+    let mut changed = active.peer_sync.subscribe();
     let mut backoff = Backoff::default();
     loop {
-        match propose_up(world, life, incarnation).await {
+        match propose_up(context, active, incarnation).await {
             Ok(()) => break,
-            Err(Some(end)) => return end,
+            Err(Some(final_status)) => return final_status,
             Err(None) => backoff.wait().await,
         }
     }
-    outlook.send_replace(IncarnationStatus::Up);
+    status.send_replace(IncarnationStatus::Up);
     loop {
-        let node = life.node;
-        let (is_entombed, is_down) = life
+        let node = active.node;
+        let (is_removed, is_down) = active
             .core
             .read_stale(|state| {
                 let member = state.view().member(node);
-                let is_down = member.is_some_and(|it| !it.is_up() && it.incarnation == incarnation);
-                (state.is_entombed(node), is_down)
+                let is_down = member
+                    .is_some_and(|member| !member.is_up() && member.incarnation == incarnation);
+                (state.has_tombstone(node), is_down)
             })
             .value;
-        if is_entombed {
+        if is_removed {
             return IncarnationStatus::Removed;
         }
         if is_down {
-            return IncarnationStatus::Lapsed;
+            return IncarnationStatus::LeaseExpired;
         }
         tokio::select! {
             biased;
-            it = changed.changed() => if it.is_err() {
-                // Nothing is applied any more: this life is ending.
+            result = changed.changed() => if result.is_err() {
+                // No more entries will be applied: the incarnation is stopping.
                 std::future::pending::<()>().await;
             },
-            () = tokio::time::sleep(DOUBT_PAUSE) => ask_around(life).await,
+            () = tokio::time::sleep(REMOVAL_CHECK_INTERVAL) => probe_for_removal(active).await,
         }
     }
 }
 
-/// A node without a vote calls nobody. Its removal is an entry that only the
-/// leader of that moment may have sent it; any core tells it when it calls, by
-/// refusing it, see [`judged`].
-async fn ask_around(life: &ActiveMember) {
-    let node = life.node;
-    if life.core.metrics().voters.contains(&node) {
+/// Contacts the other cores if this node is not a voter.
+///
+/// A non-voter makes no calls of its own and may never receive the entry that removes it. Any core
+/// refuses a removed node's connection, which [`wait_for_peer_refusal`] then detects.
+async fn probe_for_removal(active: &ActiveMember) {
+    let node = active.node;
+    if active.core.metrics().voters.contains(&node) {
         return;
     }
-    let peers = life.core.read_stale(|state| admission::peers(state, node));
+    let peers = active
+        .core
+        .read_stale(|state| admission::core_peers(state, node));
     for peer in peers.value {
-        life.control.ask_report(peer.node).await;
+        active.control.fetch_report(peer.node).await;
     }
 }
 
+/// Proposes `MemberUp` once. `Err(None)` means retry; `Err(Some(_))` means that the incarnation has
+/// ended.
 async fn propose_up(
-    world: &NodeContext,
-    life: &ActiveMember,
+    context: &NodeContext,
+    active: &ActiveMember,
     incarnation: Incarnation,
 ) -> Result<(), Option<IncarnationStatus>> {
     let command = Command::MemberUp {
         incarnation,
-        addresses: world.settings.advertise.clone(),
-        version: world.settings.version.clone(),
+        addresses: context.settings.advertise.clone(),
+        version: context.settings.version.clone(),
     };
-    match life.core.propose(command).await {
-        Ok(committed) => match committed.reply.granted() {
-            Err(Rejection::OtherIncarnation { current, .. }) => {
-                Err(Some(outlived(format!("it has seen incarnation {current}"))))
-            }
+    match active.core.propose(command).await {
+        Ok(committed) => match committed.reply.into_result() {
+            Err(Rejection::IncarnationMismatch { current, .. }) => Err(Some(superseded(format!(
+                "the latest incarnation is {current}"
+            )))),
             Err(rejection) => {
-                tracing::error!(%rejection, "the cluster does not take this node's announcement");
+                tracing::error!(%incarnation, %rejection, "cluster refused to mark this node up; retrying");
                 Err(None)
             }
             Ok(_) => Ok(()),
         },
-        Err(ProposeError::Rejected(RequestRejection::Entombed { .. })) => {
+        Err(ProposeError::Rejected(RequestRejection::Removed { .. })) => {
             Err(Some(IncarnationStatus::Removed))
         }
         Err(ProposeError::Rejected(RequestRejection::Down { .. })) => {
-            Err(Some(IncarnationStatus::Lapsed))
+            Err(Some(IncarnationStatus::LeaseExpired))
         }
         Err(ProposeError::Rejected(rejection @ RequestRejection::OldIncarnation { .. })) => {
-            Err(Some(outlived(rejection.to_string())))
+            Err(Some(superseded(rejection.to_string())))
         }
-        // Not formed yet, or not admitted yet as far as the leader knows.
+        // For example, the cluster is not formed yet, or the leader does not know this node yet.
         Err(_) => Err(None),
     }
 }
 
-fn outlived(detail: String) -> IncarnationStatus {
-    IncarnationStatus::Outlived { detail }
+fn superseded(detail: String) -> IncarnationStatus {
+    IncarnationStatus::Superseded { detail }
 }

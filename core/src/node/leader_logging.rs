@@ -1,4 +1,5 @@
-//! What the log says of the lead: who has it, and when nobody has.
+//! Logs each change of the cluster's Raft leader, and warns once if there is no leader for longer
+//! than a normal election takes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,60 +10,66 @@ use tokio::time::Instant;
 use crate::membership::names::name_or_id;
 use crate::node::active_member::ActiveMember;
 
-const LOOK: Duration = Duration::from_millis(500);
-/// An election takes less.
-const PATIENCE: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Longer than a normal election, so that a routine failover causes no warning.
+const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(3);
 
+/// Turns periodic observations of the leader into events worth logging.
 #[derive(Debug, Default)]
-struct Lead {
-    last_told: Option<NodeId>,
-    missing_since: Option<Instant>,
-    is_missed: bool,
+struct LeaderTracker {
+    last_logged_leader: Option<NodeId>,
+    leaderless_since: Option<Instant>,
+    has_warned: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum News {
-    Leads(NodeId),
-    Nobody,
+enum LeaderEvent {
+    Established(NodeId),
+    NoLeader,
 }
 
-impl Lead {
-    fn look(&mut self, leader: Option<NodeId>, now: Instant) -> Option<News> {
+impl LeaderTracker {
+    fn observe(&mut self, leader: Option<NodeId>, now: Instant) -> Option<LeaderEvent> {
         let Some(leader) = leader else {
-            let since = *self.missing_since.get_or_insert(now);
-            let is_news = !self.is_missed && now.duration_since(since) >= PATIENCE;
-            self.is_missed |= is_news;
-            return is_news.then_some(News::Nobody);
+            let since = *self.leaderless_since.get_or_insert(now);
+            let should_log =
+                !self.has_warned && now.duration_since(since) >= NO_LEADER_WARNING_DELAY;
+            self.has_warned |= should_log;
+            return should_log.then_some(LeaderEvent::NoLeader);
         };
-        self.missing_since = None;
-        let is_news = std::mem::take(&mut self.is_missed) || self.last_told != Some(leader);
-        self.last_told = Some(leader);
-        is_news.then_some(News::Leads(leader))
+        self.leaderless_since = None;
+        let should_log =
+            std::mem::take(&mut self.has_warned) || self.last_logged_leader != Some(leader);
+        self.last_logged_leader = Some(leader);
+        should_log.then_some(LeaderEvent::Established(leader))
     }
 }
 
-pub(crate) async fn tell(life: Arc<ActiveMember>) {
-    let mut lead = Lead::default();
+pub(crate) async fn run(active: Arc<ActiveMember>) {
+    let mut tracker = LeaderTracker::default();
     loop {
-        let metrics = life.core.metrics();
-        let leader = metrics.leader.filter(|_| !metrics.has_lost_majority());
-        match lead.look(leader, Instant::now()) {
-            Some(News::Leads(leader)) => {
-                let named = life.core.read_stale(|state| name_or_id(state, leader));
-                let (leader, term) = (named.value, metrics.term);
-                tracing::info!(leader, term, "the cluster has a leader");
+        let metrics = active.core.metrics();
+        // A leader that is cut off from its majority keeps its role but cannot commit.
+        let leader = metrics.leader.filter(|_| !metrics.has_lost_quorum());
+        match tracker.observe(leader, Instant::now()) {
+            Some(LeaderEvent::Established(leader)) => {
+                let leader_name = active.core.read_stale(|state| name_or_id(state, leader));
+                let (leader, term) = (leader_name.value, metrics.term);
+                tracing::info!(leader, term, "cluster leader established");
             }
-            Some(News::Nobody) => {
+            Some(LeaderEvent::NoLeader) => {
                 let (voters, term) = (metrics.voters.len(), metrics.term);
                 tracing::warn!(
                     voters,
+                    quorum = voters / 2 + 1,
                     term,
-                    "no core leads: nothing can be decided until a majority answers"
+                    "no leader with a quorum; this node cannot commit changes until a majority of \
+                     voters is reachable (check `quorate cluster status`)"
                 );
             }
             None => {}
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -71,23 +78,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_told_once_and_elections_are_not() {
-        let (one, two) = (NodeId::new(1), NodeId::new(2));
-        let (mut lead, start) = (Lead::default(), Instant::now());
-        let mut look = |leader, after_ms| {
+    fn logs_each_leader_change_once_and_ignores_short_elections() {
+        let (node1, node2) = (NodeId::new(1), NodeId::new(2));
+        let (mut tracker, start) = (LeaderTracker::default(), Instant::now());
+        let mut observe = |leader, after_ms| {
             let now = start + Duration::from_millis(after_ms);
-            lead.look(leader, now)
+            tracker.observe(leader, now)
         };
-        assert_eq!(look(None, 0), None);
-        assert_eq!(look(Some(one), 500), Some(News::Leads(one)));
-        assert_eq!(look(Some(one), 1_000), None);
-        assert_eq!(look(None, 1_500), None);
-        assert_eq!(look(Some(one), 2_000), None);
-        assert_eq!(look(None, 2_500), None);
-        assert_eq!(look(Some(two), 3_000), Some(News::Leads(two)));
-        assert_eq!(look(None, 3_500), None);
-        assert_eq!(look(None, 6_500), Some(News::Nobody));
-        assert_eq!(look(None, 7_000), None);
-        assert_eq!(look(Some(two), 7_500), Some(News::Leads(two)));
+        assert_eq!(observe(None, 0), None);
+        assert_eq!(
+            observe(Some(node1), 500),
+            Some(LeaderEvent::Established(node1))
+        );
+        assert_eq!(observe(Some(node1), 1_000), None);
+        assert_eq!(observe(None, 1_500), None);
+        assert_eq!(observe(Some(node1), 2_000), None);
+        assert_eq!(observe(None, 2_500), None);
+        assert_eq!(
+            observe(Some(node2), 3_000),
+            Some(LeaderEvent::Established(node2))
+        );
+        assert_eq!(observe(None, 3_500), None);
+        assert_eq!(observe(None, 6_500), Some(LeaderEvent::NoLeader));
+        assert_eq!(observe(None, 7_000), None);
+        assert_eq!(
+            observe(Some(node2), 7_500),
+            Some(LeaderEvent::Established(node2))
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! What a core node takes from the machine that it runs on, so that the
-//! simulator can be another one.
+//! The `Platform` trait: a core's access to disk, sockets and randomness. Tests and the simulator
+//! substitute their own implementations, and inject crashes at `FaultPoint`s.
 
 use std::io;
 use std::sync::Arc;
@@ -11,102 +11,103 @@ use quorate_raft_store::{Engine, StoreError};
 use crate::node::identity::NodeIdentity;
 use crate::raft::io_mode::IoMode;
 
+/// The machine on which a core runs. Stores are keyed by node ID, which changes with each join.
 pub trait Platform: Send + Sync + 'static {
-    /// None at the first start.
+    /// Returns `None` on the first start.
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError>;
 
-    /// Returns when it is durable. Either the old or the new one is there after
-    /// a crash, never a mixture.
+    /// Writes the identity durably and atomically: a crash leaves either the old or the new one.
     fn save_identity(&self, identity: &NodeIdentity) -> Result<(), DiskError>;
 
-    /// The store of this identity, a new one where there is none.
+    /// Opens the Raft store of `node`, creating it if it does not exist.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError>;
 
-    /// The stores of this identity for so many shards of the message log: all new where there are
-    /// none, and never some of them.
+    /// Opens the message log stores of `node`, one per shard. Creates all of them if none exists;
+    /// never creates only some.
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError>;
 
-    /// Whether there is a store of this identity.
+    /// Whether the Raft store of `node` exists.
     fn has_store(&self, node: NodeId) -> bool;
 
-    /// Removes the stores of all other identities.
+    /// Deletes the stores of all node IDs other than `node`.
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError>;
 
-    /// The socket that other nodes reach this one at.
+    /// Binds the socket on which other nodes reach this one.
     fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
-    /// A socket for asking to be let in.
-    fn bind_for_visit(&self) -> io::Result<Arc<dyn AsyncUdpSocket>>;
+    /// Binds a temporary socket for an outgoing join request or bootstrap probe.
+    fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
+    /// How blocking disk I/O is run.
     fn io_mode(&self) -> IoMode;
 
-    /// Random bits for ids; nobody may be able to guess them.
+    /// Returns unpredictable random bits for IDs.
     fn random(&self) -> u128;
 
-    /// How much more fits on the disk of the message log. None if nobody knows.
+    /// Free space on the message log's disk, or `None` if it is unknown.
     fn free_disk_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// A test may end the process here.
-    fn reach(&self, _: FaultPoint) {}
+    /// Called at each fault point, where a test may crash or pause the node.
+    fn fault_point(&self, _: FaultPoint) {}
 }
 
-/// The disk did not do what it should; names the file and the cause.
+/// A failed disk operation, with the affected file and the cause.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("could not {operation} {place}: {cause}")]
+#[error("could not {operation} {target}: {cause}")]
 pub struct DiskError {
     pub operation: &'static str,
-    pub place: String,
+    /// The path, or a description of what was accessed.
+    pub target: String,
     pub cause: String,
 }
 
-/// The steps of a change between which a crash must do no harm.
+/// Points between the steps of a membership change. The cluster must survive a crash at each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FaultPoint {
-    /// A joiner has written down what it is about to do.
+    /// The joining node has persisted its intent to join.
     JoinIntended,
-    /// It has been admitted and has not written that down.
+    /// The joining node has been admitted but has not persisted that.
     JoinAdmitted,
-    /// The store of its new identity is there, and it is still who it was.
+    /// The store for the new node ID exists, but the node still has its old identity.
     JoinStoreMade,
-    /// It has taken on its new identity.
+    /// The joining node has persisted its new identity.
     JoinSwitched,
-    /// It has said that it is up.
+    /// The cluster has marked the joining node up.
     JoinAnnounced,
-    /// It has a vote and has not written down that it has arrived.
+    /// The joining node is a voter but has not persisted that the join is complete.
     JoinVoting,
-    /// A core has seen the proof of a candidate and proposes to admit it.
+    /// A core has verified a candidate's credentials and is about to propose its admission.
     AdmitProposing,
-    /// The candidate is a member and has not been told.
+    /// The admission is committed, but the candidate has not received the response.
     AdmitCommitted,
-    /// The leader has added a learner.
-    TierChanged,
-    /// A leaving core has handed its leadership over.
+    /// The leader has changed the voters or learners of a Raft group.
+    RaftMembershipChanged,
+    /// A leaving core has transferred leadership, or is about to repeat its leave request.
     LeaveHandedOver,
-    /// The cluster has been told that it leaves.
+    /// The leader has marked the leaving node as retiring.
     LeaveMarked,
-    /// It has been removed and has not written that down.
+    /// The leaving node has been removed but has not persisted that.
     LeaveRemoved,
-    /// A core has written down other authorities, or a new certificate, and still
-    /// goes by the former.
-    CredentialsKept,
-    /// All members have new certificates, and the old authority is about to go.
+    /// A core has persisted new trusted CAs or a new certificate, but still uses the old ones.
+    CredentialsPersisted,
+    /// All members have new certificates, and the old CA is about to be removed.
     AuthorityUnneeded,
-    /// A core has promised itself to form a cluster.
+    /// A core has become a founder by promising to form a cluster itself.
     FormingProposed,
-    /// Another one has promised to help it, and has not said so.
+    /// Another core has persisted its promise to the founder but has not responded yet.
     FormingPromised,
-    /// Enough have promised it.
+    /// The founder has collected enough promises.
     FormingAgreed,
-    /// Outside the cluster, it is remembered that it was formed; the core has not written that down.
+    /// The discovery backend has recorded the new cluster, but the founder has not persisted it.
     FormingClaimed,
-    /// It has written down that it is in the cluster, which has no members yet.
+    /// The founder has persisted its membership, but the cluster state is still empty.
     FormingBegun,
 }
 
 impl FaultPoint {
-    pub const OF_MEMBERSHIP: [Self; 12] = [
+    pub const MEMBERSHIP: [Self; 12] = [
         Self::JoinIntended,
         Self::JoinAdmitted,
         Self::JoinStoreMade,
@@ -115,13 +116,13 @@ impl FaultPoint {
         Self::JoinVoting,
         Self::AdmitProposing,
         Self::AdmitCommitted,
-        Self::TierChanged,
+        Self::RaftMembershipChanged,
         Self::LeaveHandedOver,
         Self::LeaveMarked,
         Self::LeaveRemoved,
     ];
-    pub const OF_AUTHORITIES: [Self; 2] = [Self::CredentialsKept, Self::AuthorityUnneeded];
-    pub const OF_FORMING: [Self; 5] = [
+    pub const CA_ROTATION: [Self; 2] = [Self::CredentialsPersisted, Self::AuthorityUnneeded];
+    pub const BOOTSTRAP: [Self; 5] = [
         Self::FormingProposed,
         Self::FormingPromised,
         Self::FormingAgreed,

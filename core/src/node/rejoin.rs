@@ -1,48 +1,62 @@
-//! A node that was taken for dead and is not, and one that lives twice.
+//! Handles the cluster ending a running core's incarnation.
+//!
+//! If its lease expired, the node rejoins with the next incarnation. If the cluster already knows a
+//! later incarnation, the node's data is a stale copy and the node stops permanently.
 
 use std::sync::Arc;
 
-use crate::node::core_node::Inner;
+use crate::node::core_node::NodeInner;
 use crate::node::error::NodeError;
 use crate::node::incarnation::IncarnationStatus;
 
-impl Inner {
-    pub(crate) async fn revive(self: Arc<Self>) {
+impl NodeInner {
+    /// Rejoins the cluster after each lease expiry, until the node stops.
+    pub(crate) async fn rejoin_on_lease_expiry(self: Arc<Self>) {
         loop {
             tokio::select! {
                 biased;
                 () = self.stopping() => return,
-                () = self.lapsed.notified() => self.begin_anew().await,
+                () = self.lease_expired.notified() => self.rejoin().await,
             }
         }
     }
 
-    /// The cluster knows a later life of this node.
-    pub(crate) async fn stop_for_good(self: &Arc<Self>, detail: &str) {
-        let why = NodeError::Outlived;
-        match self.change(|identity| identity.is_outlived = true).await {
-            Ok(()) => self.fail(format!("{why}; {detail}")),
-            Err(error) => self.fail(format!("{why}; {detail}; and {error}")),
+    /// Fails the node because the cluster knows a later incarnation of it, and persists that so
+    /// that it refuses to start again.
+    pub(crate) async fn stop_as_superseded(self: &Arc<Self>, detail: &str) {
+        let reason = NodeError::Superseded;
+        match self
+            .update_identity(|identity| identity.is_superseded = true)
+            .await
+        {
+            Ok(()) => self.fail(format!("{reason}; {detail}")),
+            Err(error) => self.fail(format!(
+                "{reason}; {detail}; recording this on disk also failed: {error}"
+            )),
         }
     }
 
-    /// The cluster has taken this node for dead, and what it had for its clients is gone
-    /// there. It comes back as if it had been started again.
-    async fn begin_anew(self: &Arc<Self>) {
-        let _changing = self.changing.lock().await;
-        let life = self.life();
-        let is_over = life.is_some_and(|life| *life.outlook.borrow() == IncarnationStatus::Lapsed);
-        if !is_over || *self.is_stopping.borrow() {
+    /// Restarts as the next incarnation, as a process restart would. The cluster has marked this
+    /// node down and discarded its client registrations.
+    async fn rejoin(self: &Arc<Self>) {
+        let _membership_guard = self.membership_lock.lock().await;
+        let active = self.active_member();
+        let is_expired =
+            active.is_some_and(|active| *active.status.borrow() == IncarnationStatus::LeaseExpired);
+        if !is_expired || *self.is_stopping.borrow() {
             return;
         }
-        tracing::warn!("the cluster has taken this node for dead; it begins anew");
-        self.end_life().await;
-        let counted = self.change(|identity| identity.incarnation = identity.incarnation.next());
-        let begun = match counted.await {
-            Ok(()) => self.live().await.map(drop),
+        tracing::warn!(old_incarnation = %self.identity().incarnation,
+            new_incarnation = %self.identity().incarnation.next(),
+            "lease expired; rejoining with a new incarnation");
+        self.stop_incarnation().await;
+        let update =
+            self.update_identity(|identity| identity.incarnation = identity.incarnation.next());
+        let result = match update.await {
+            Ok(()) => self.start_incarnation().await.map(drop),
             Err(error) => Err(error.into()),
         };
-        if let Err(error) = begun {
+        if let Err(error) = result {
             self.fail(error.to_string());
         }
     }

@@ -1,51 +1,52 @@
-//! What goes on in a node from one life to the next.
+//! Tasks that belong to the core node as a whole and keep running when it rejoins or changes
+//! cluster. `CoreNode::shutdown` waits for all of them.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use futures::FutureExt;
 use tokio::sync::oneshot;
 
-use crate::node::core_node::Inner;
+use crate::node::core_node::NodeInner;
 
-impl Inner {
-    /// A task that ends by itself once the node stops.
+impl NodeInner {
+    /// Spawns and tracks `task`, which must finish by itself once the node is stopping.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = crate::spawn(task);
-        let mut tasks = self.tasks();
-        // Whoever asks for change after change must not make this longer and longer.
+        let mut tasks = self.lock_tasks();
+        // Drop finished tasks, so that repeated requests cannot grow the list without limit.
         tasks.retain_mut(|task| task.now_or_never().is_none());
         tasks.push(task);
     }
 
-    /// Goes on when whoever asked for it hangs up: half of a change helps nobody.
-    /// None when the node stops first.
-    pub(crate) async fn to_its_end<T: Send + 'static>(
+    /// Runs `operation` in its own task, so that a cancelled caller cannot leave a membership
+    /// change half done. Returns `None` if the node stops first.
+    pub(crate) async fn run_to_completion<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl Future<Output = T> + Send + 'static,
+        operation: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let (sender, done) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let inner = Arc::clone(self);
         self.spawn(async move {
             tokio::select! {
                 biased;
                 () = inner.stopping() => {}
-                outcome = work => {
-                    // Nobody may be waiting any more.
+                outcome = operation => {
+                    // The caller may have been cancelled.
                     let _ = sender.send(outcome);
                 }
             }
         });
-        done.await.ok()
+        receiver.await.ok()
     }
 
-    /// Waits until the node stops.
+    /// Completes once shutdown has begun.
     pub(crate) async fn stopping(&self) {
         let mut stopping = self.is_stopping.subscribe();
-        // A closed channel means that the node is gone.
+        // A closed channel means that the node was dropped.
         let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
     }
 
-    pub(crate) fn tasks(&self) -> MutexGuard<'_, Vec<tokio::task::JoinHandle<()>>> {
+    pub(crate) fn lock_tasks(&self) -> MutexGuard<'_, Vec<tokio::task::JoinHandle<()>>> {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,19 +1,22 @@
-//! Batches grow without timers.
+//! Grows batches of proposals by yielding to other tasks instead of waiting on a timer.
 
-/// Lets those who were just answered come back before the next batch is made.
+/// Yields until `queue_len` reaches `expected` or has not grown for `max_idle_yields` yields in a
+/// row.
 ///
-/// Whoever is answered often asks for the next thing at once. Without this the
-/// first to come back would travel alone and the others would wait for it,
-/// batch after batch. So what was answered is expected back, and the task
-/// steps aside for the others as long as that brings something, or a few times
-/// more. A lone caller is never held up: it alone is all that is expected.
-pub(crate) async fn gather(expected: usize, patience: u32, mut arrived: impl FnMut() -> usize) {
-    let mut seen = arrived();
-    let mut in_vain = 0;
-    while seen < expected && in_vain < patience {
+/// Callers that have just received a response often send their next request at once. Without this
+/// wait, the first of them would get a batch to itself and the rest would queue behind it, batch
+/// after batch. `expected` counts those callers, so a single caller is never delayed.
+pub(crate) async fn wait_for_batch(
+    expected: usize,
+    max_idle_yields: u32,
+    mut queue_len: impl FnMut() -> usize,
+) {
+    let mut last_len = queue_len();
+    let mut idle_yields = 0;
+    while last_len < expected && idle_yields < max_idle_yields {
         tokio::task::yield_now().await;
-        let now = arrived();
-        in_vain = if now > seen { 0 } else { in_vain + 1 };
-        seen = now;
+        let len = queue_len();
+        idle_yields = if len > last_len { 0 } else { idle_yields + 1 };
+        last_len = len;
     }
 }

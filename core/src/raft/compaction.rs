@@ -1,4 +1,4 @@
-//! Decides when the log is cut.
+//! Raft log compaction: decides when to take a snapshot and how much of the log to purge.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,18 +9,18 @@ use tokio::sync::watch;
 use crate::CompactionConfig;
 use crate::raft::group::Group;
 
-/// Takes a snapshot when the log since the last one outgrew the state, then
-/// purges what the snapshot covers but for a tail.
+/// Takes a snapshot when the log has outgrown the previous one, then purges the entries that it
+/// covers, except for a short tail.
 pub(crate) struct Compactor {
     group: Arc<Group>,
     meter: StoreMeter,
     applied: watch::Receiver<u64>,
-    /// Of the entries since the last snapshot, while there were enough of them.
+    /// Average entry size, as last measured over the log since a snapshot.
     average_entry_bytes: u64,
 }
 
-/// Fewer entries say nothing about their usual size.
-const ENTRIES_FOR_AVERAGE: u64 = 16;
+/// Smaller samples give no meaningful average entry size.
+const MIN_ENTRIES_FOR_AVERAGE: u64 = 16;
 
 impl Compactor {
     pub(crate) fn new(group: Arc<Group>, meter: StoreMeter, applied: watch::Receiver<u64>) -> Self {
@@ -36,26 +36,28 @@ impl Compactor {
     pub(crate) async fn run(mut self) {
         let mut stop = self.group.watch_stop();
         let mut metrics = self.group.raft.data_metrics();
-        let mut purged = None;
-        // The snapshot that was newest when one was last asked for, and the log
-        // since it by then.
-        let mut asked_at: Option<(Option<u64>, u64)> = None;
+        let mut purged_snapshot = None;
+        // The latest snapshot index and the log size when a snapshot was last triggered.
+        let mut last_trigger: Option<(Option<u64>, u64)> = None;
         loop {
-            self.measure();
-            let newest = metrics.borrow_and_update().snapshot.map(|id| id.index);
-            if newest > purged && self.purge_below(newest).await.is_err() {
+            self.update_average_entry_bytes();
+            let latest_snapshot = metrics.borrow_and_update().snapshot.map(|id| id.index);
+            if latest_snapshot > purged_snapshot && self.purge_below(latest_snapshot).await.is_err()
+            {
                 return;
             }
-            purged = newest;
+            purged_snapshot = latest_snapshot;
             let log_bytes = self.meter.log_bytes_since_snapshot();
-            let bound = self.bound();
-            // openraft ignores the wish while an older snapshot is being built,
-            // so it is repeated when as much log again has come.
-            let is_building = asked_at.is_some_and(|(newest_then, log_then)| {
-                newest_then == newest && log_bytes <= log_then.saturating_add(bound)
-            });
-            if !is_building && self.is_due(log_bytes) {
-                asked_at = Some((newest, log_bytes));
+            let threshold = self.snapshot_threshold_bytes();
+            // openraft ignores the trigger while it is still building an earlier snapshot, so
+            // trigger again once the log has grown by another `threshold` bytes.
+            let is_building =
+                last_trigger.is_some_and(|(snapshot_at_trigger, log_bytes_at_trigger)| {
+                    snapshot_at_trigger == latest_snapshot
+                        && log_bytes <= log_bytes_at_trigger.saturating_add(threshold)
+                });
+            if !is_building && self.is_snapshot_due(log_bytes) {
+                last_trigger = Some((latest_snapshot, log_bytes));
                 if self.group.raft.trigger().snapshot().await.is_err() {
                     return;
                 }
@@ -69,21 +71,21 @@ impl Compactor {
         }
     }
 
-    fn measure(&mut self) {
+    fn update_average_entry_bytes(&mut self) {
         let entries = self.meter.log_entries_since_snapshot();
-        if entries >= ENTRIES_FOR_AVERAGE {
+        if entries >= MIN_ENTRIES_FOR_AVERAGE {
             self.average_entry_bytes = (self.meter.log_bytes_since_snapshot() / entries).max(1);
         }
     }
 
-    fn is_due(&self, log_bytes: u64) -> bool {
+    fn is_snapshot_due(&self, log_bytes: u64) -> bool {
         let config = &self.group.config.compaction;
         let entries = self.meter.log_entries_since_snapshot();
-        is_due(config, log_bytes, entries, self.meter.snapshot_bytes())
+        is_snapshot_due(config, log_bytes, entries, self.meter.snapshot_bytes())
     }
 
-    /// How much log asks for a snapshot, however few its entries.
-    fn bound(&self) -> u64 {
+    /// The log size above which a snapshot is due regardless of the entry count.
+    fn snapshot_threshold_bytes(&self) -> u64 {
         let config = &self.group.config.compaction;
         config.min_log_bytes.max(self.meter.snapshot_bytes())
     }
@@ -96,27 +98,33 @@ impl Compactor {
             .min(config.tail_bytes / self.average_entry_bytes)
     }
 
+    /// Purges the log up to the snapshot index minus the tail. Fails if openraft has stopped.
     async fn purge_below(&self, snapshot: Option<u64>) -> Result<(), ()> {
         let Some(snapshot) = snapshot else {
             return Ok(());
         };
         let tail = self.tail_entries();
-        let Some(upto) = snapshot.checked_sub(tail) else {
+        let Some(purge_index) = snapshot.checked_sub(tail) else {
             return Ok(());
         };
         self.group
             .raft
             .trigger()
-            .purge_log(upto)
+            .purge_log(purge_index)
             .await
             .map_err(drop)
     }
 }
 
-/// Whether so much log since a snapshot of this size asks for the next.
-fn is_due(config: &CompactionConfig, bytes: u64, entries: u64, snapshot_bytes: u64) -> bool {
-    let is_long = bytes > config.min_log_bytes || entries > config.min_log_entries;
-    is_long && bytes > snapshot_bytes
+/// Whether the log written since a snapshot of `snapshot_bytes` warrants a new snapshot.
+fn is_snapshot_due(
+    config: &CompactionConfig,
+    bytes: u64,
+    entries: u64,
+    snapshot_bytes: u64,
+) -> bool {
+    let exceeds_minimum = bytes > config.min_log_bytes || entries > config.min_log_entries;
+    exceeds_minimum && bytes > snapshot_bytes
 }
 
 impl fmt::Debug for Compactor {
@@ -132,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_is_due_by_bytes_or_entries_but_not_before_the_log_outgrew_the_last() {
+    fn snapshot_is_due_when_log_exceeds_minimum_and_last_snapshot() {
         let config = CompactionConfig {
             min_log_bytes: 1_000,
             min_log_entries: 10,
@@ -145,7 +153,7 @@ mod tests {
             (500, 11, 499, true),
             (500, 11, 500, false),
         ] {
-            let due = is_due(&config, bytes, entries, snapshot_bytes);
+            let due = is_snapshot_due(&config, bytes, entries, snapshot_bytes);
             assert_eq!(due, expected, "{bytes} bytes in {entries} entries");
         }
     }

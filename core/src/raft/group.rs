@@ -1,5 +1,5 @@
-//! What all parts of a core share: the Raft group, the way to its leader, and
-//! the signal to stop.
+//! State shared by all tasks of one Raft replica: the openraft handle, calls to the leader and the
+//! shutdown signal.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,54 +13,56 @@ use tokio::sync::watch;
 use crate::config::CoreConfig;
 use crate::raft::election::restored_leader::RestoredLeadership;
 use crate::raft::peer::{Peer, PeerError};
-use crate::raft::types::{Raft, ServerMetrics, leader_of};
+use crate::raft::types::{Raft, ServerMetrics, current_leader};
 use crate::raft::wire::message::{PeerResponse, Refusal};
 
+/// This node's handle to one Raft group.
 pub(crate) struct Group {
     pub(crate) config: CoreConfig,
     pub(crate) raft: Raft,
-    pub(crate) inherited: RestoredLeadership,
+    pub(crate) restored_leadership: RestoredLeadership,
     link: Arc<dyn Link>,
     stop: watch::Sender<bool>,
 }
 
-/// Waits for the signal to stop.
+/// Lets a task wait for the replica to shut down.
 #[derive(Debug, Clone)]
 pub(crate) struct StopSignal(watch::Receiver<bool>);
 
-/// Why a leader did not do what it was asked.
+/// Why a call to the leader failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LeaderCallError {
-    #[error("the leader cannot be reached")]
+    #[error("the leader is unreachable")]
     Unreachable,
     #[error(transparent)]
     Refused(Refusal),
-    #[error("the leader answered what was not asked")]
-    Unexpected,
+    #[error("the leader sent an unexpected response")]
+    UnexpectedResponse,
 }
 
-/// Finds the leader again and again, without haste once that fails.
+/// Picks the node to try next when calling the leader, with exponential backoff after failures.
 #[derive(Debug)]
 pub(crate) struct LeaderSearch {
     metrics: watch::Receiver<ServerMetrics>,
+    /// The leader named by the last `NotLeader` response.
     hint: Option<NodeId>,
     failures: u32,
 }
 
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_millis(160);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_millis(160);
 
 impl Group {
     pub(crate) fn new(
         config: CoreConfig,
         raft: Raft,
-        inherited: RestoredLeadership,
+        restored_leadership: RestoredLeadership,
         link: Arc<dyn Link>,
     ) -> Self {
         Self {
             config,
             raft,
-            inherited,
+            restored_leadership,
             link,
             stop: watch::Sender::new(false),
         }
@@ -70,6 +72,7 @@ impl Group {
         self.config.node
     }
 
+    /// Identifies this run of this node as the sender of a request.
     pub(crate) fn origin(&self) -> Origin {
         Origin {
             node: self.config.node,
@@ -77,16 +80,17 @@ impl Group {
         }
     }
 
-    /// Who leads, as far as this node knows.
+    /// The current leader, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        leader_of(&self.raft.server_metrics().borrow()).map(NodeId::new)
+        current_leader(&self.raft.server_metrics().borrow()).map(NodeId::new)
     }
 
-    /// How long one call to a leader may take before it is asked again.
+    /// Timeout for one call to the leader, after which the caller retries.
     pub(crate) fn call_timeout(&self) -> Duration {
-        self.config.heartbeat * 10
+        self.config.heartbeat_interval * 10
     }
 
+    /// Sends an encoded `PeerRequest` to `leader`. Fails early if another leader is elected.
     pub(crate) async fn call_leader(
         &self,
         leader: NodeId,
@@ -97,27 +101,29 @@ impl Group {
             Arc::clone(&self.link),
             self.config.limits.message_bytes,
         );
-        let answer = tokio::select! {
+        let result = tokio::select! {
             biased;
-            answer = peer.call_encoded(request, self.call_timeout()) => answer,
-            // What a dead leader was asked, another one is asked sooner.
-            () = self.another_leads(leader) => return Err(LeaderCallError::Unreachable),
+            result = peer.call_encoded(request, self.call_timeout()) => result,
+            // Retry with the new leader instead of waiting for a dead one to time out.
+            () = self.wait_for_other_leader(leader) => return Err(LeaderCallError::Unreachable),
         };
-        match answer {
+        match result {
             Ok(response) => Ok(response),
             Err(PeerError::Link(_)) => Err(LeaderCallError::Unreachable),
             Err(PeerError::Refused { refusal, .. }) => Err(LeaderCallError::Refused(refusal)),
-            Err(PeerError::Unexpected { .. }) => Err(LeaderCallError::Unexpected),
+            Err(PeerError::UnexpectedResponse { .. }) => Err(LeaderCallError::UnexpectedResponse),
         }
     }
 
-    /// Waits until this node knows a leader that is not `leader`.
-    pub(crate) async fn another_leads(&self, leader: NodeId) {
+    /// Waits until this node learns of a leader other than `leader`.
+    pub(crate) async fn wait_for_other_leader(&self, leader: NodeId) {
         let mut metrics = self.raft.server_metrics();
-        let another =
-            |metrics: &ServerMetrics| leader_of(metrics).is_some_and(|known| known != leader.get());
-        if metrics.wait_for(another).await.is_err() {
-            // The group has ended; the call ends by itself.
+        let is_other_leader = |metrics: &ServerMetrics| {
+            current_leader(metrics).is_some_and(|current| current != leader.get())
+        };
+        if metrics.wait_for(is_other_leader).await.is_err() {
+            // openraft has stopped, so there will be no new leader; let the call finish or time
+            // out.
             std::future::pending::<()>().await;
         }
     }
@@ -145,35 +151,36 @@ impl Group {
 
 impl StopSignal {
     pub(crate) async fn stopped(&mut self) {
-        // The sender gone means the core is gone: that is a stop as well.
+        // A dropped sender means that the group is gone, which also counts as stopped.
         let _ = self.0.wait_for(|is_stopping| *is_stopping).await;
     }
 }
 
 impl LeaderSearch {
-    /// The next node to ask. After a failure it waits, unless news arrive.
+    /// Returns the node to try next. After a failure it backs off first, but wakes early if the
+    /// Raft state changes.
     pub(crate) async fn next(&mut self) -> NodeId {
         loop {
-            let known = leader_of(&self.metrics.borrow_and_update());
+            let known_leader = current_leader(&self.metrics.borrow_and_update());
             if self.failures == 0 {
-                if let Some(leader) = known {
+                if let Some(leader) = known_leader {
                     return NodeId::new(leader);
                 }
             } else {
-                self.pause().await;
+                self.back_off().await;
             }
             if let Some(hint) = self.hint.take() {
                 return hint;
             }
-            let known = leader_of(&self.metrics.borrow());
-            if let Some(leader) = known {
+            let known_leader = current_leader(&self.metrics.borrow());
+            if let Some(leader) = known_leader {
                 return NodeId::new(leader);
             }
             self.failures = self.failures.saturating_add(1);
         }
     }
 
-    pub(crate) fn failed(&mut self, error: &LeaderCallError) {
+    pub(crate) fn record_failure(&mut self, error: &LeaderCallError) {
         self.failures = self.failures.saturating_add(1);
         self.hint = match error {
             LeaderCallError::Refused(Refusal::NotLeader { leader }) => leader.map(NodeId::new),
@@ -181,16 +188,16 @@ impl LeaderSearch {
         };
     }
 
-    async fn pause(&mut self) {
+    async fn back_off(&mut self) {
         let doublings = self.failures.saturating_sub(1).min(5);
-        let pause = (FIRST_PAUSE * 2_u32.pow(doublings)).min(LONGEST_PAUSE);
+        let delay = (INITIAL_BACKOFF * 2_u32.pow(doublings)).min(MAX_BACKOFF);
         tokio::select! {
             biased;
             changed = self.metrics.changed() => if changed.is_err() {
-                // The group has ended; whoever waits here is told to stop soon.
-                tokio::time::sleep(LONGEST_PAUSE).await;
+                // openraft has stopped. Avoid spinning until the caller sees the stop signal.
+                tokio::time::sleep(MAX_BACKOFF).await;
             },
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Where the store writes and syncs: on a thread, or as a task of a simulator.
+//! Selects where the Raft store writes and syncs: on a dedicated thread in production, or in an
+//! async task under the simulator.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,14 +15,14 @@ pub type SyncHook = Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>;
 
 /// Where the store's I/O worker runs.
 pub enum IoMode {
-    /// On a thread of its own: production.
+    /// On a dedicated thread. Used in production.
     Thread,
-    /// As a task that awaits the given future between write and sync: for the
-    /// simulator, which has no threads.
+    /// In a task that awaits the hook between each write and its sync. Used by the simulator, which
+    /// has no threads.
     Paced(SyncHook),
 }
 
-/// The running worker.
+/// Handle to the running I/O worker.
 pub(crate) enum IoHandle {
     Thread(std::thread::JoinHandle<()>),
     Task(tokio::task::JoinHandle<()>),
@@ -34,22 +35,22 @@ impl IoMode {
                 Self::Thread => Offload::Blocking,
                 Self::Paced(_) => Offload::Inline,
             },
-            planted: config.planted,
+            mutant: config.mutant,
             ..config.store.clone()
         }
     }
 
-    pub(crate) fn run(self, worker: IoWorker<TypeConfig>) -> std::io::Result<IoHandle> {
+    pub(crate) fn start_worker(self, worker: IoWorker<TypeConfig>) -> std::io::Result<IoHandle> {
         match self {
             Self::Thread => Ok(IoHandle::Thread(worker.run_on_thread()?)),
-            Self::Paced(pace) => Ok(IoHandle::Task(crate::spawn(worker.run_paced(pace)))),
+            Self::Paced(sync_hook) => Ok(IoHandle::Task(crate::spawn(worker.run_paced(sync_hook)))),
         }
     }
 }
 
 impl IoHandle {
-    /// The worker ends when the last user of the store is gone, which is
-    /// shortly after the Raft task.
+    /// Waits for the worker to exit. It does so when the last store handle is dropped, shortly
+    /// after the Raft task ends.
     pub(crate) async fn join(self) {
         match self {
             Self::Task(task) => drop(task.await),

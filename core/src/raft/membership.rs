@@ -1,8 +1,8 @@
-//! Who is in the Raft group, changed while it runs.
+//! Changes the voters and learners of a running Raft group.
 //!
-//! Whether somebody *may* join or leave is decided by the model's rules before
-//! it comes here. Everything here may be called again after a failure: each
-//! step looks at what is and does what is missing.
+//! Callers have already decided whether a node may join or leave. Changes are idempotent and can be
+//! retried after a failure: each attempt inspects the current membership and performs only the
+//! missing step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -18,48 +18,50 @@ use tokio::time::Instant;
 use crate::raft::group::Group;
 use crate::raft::types::{RaftMetrics, TypeConfig};
 
-/// Why the membership is not (yet) as asked for.
+/// Why a membership change failed or did not finish.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    #[error("this node does not lead; ask the leader")]
+    #[error("this node is not the leader; send the request to the leader")]
     NotLeader { leader: Option<NodeId> },
     #[error("node {node} is neither voter nor learner; add it as a learner first")]
     UnknownNode { node: NodeId },
-    #[error("node {node} is still a voter; take it out of the voters first")]
+    #[error("node {node} is still a voter; demote it to a learner first")]
     StillVoter { node: NodeId },
-    #[error("a group needs at least one voter")]
+    #[error("a Raft group needs at least one voter")]
     NoVoters,
-    #[error("node {node} is {lag} entries behind and would hold the others up")]
+    #[error("node {node} is {lag} entries behind and would delay commits as a voter")]
     LearnerBehind { node: NodeId, lag: u64 },
-    #[error("not finished in time; call again: the change goes on where it is")]
+    #[error("the membership change timed out; retry to resume it")]
     Timeout,
     #[error("this node is stopping")]
     Stopped,
 }
 
-/// Why the group was not formed here.
+/// Why this node could not initialise a new Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
-    #[error("this node has a log or a vote already: it is in a group, or was")]
+    #[error("this node already has a Raft log or vote: it is or was a member of a group")]
     AlreadyFormed,
-    #[error("node {node} forms the group and must be one of its members")]
+    #[error("node {node} cannot form a group that it is not a member of")]
     NotAMember { node: NodeId },
     #[error("this node is stopping")]
     Stopped,
 }
 
-/// A learner this close to the end of the log becomes a voter.
-const CAUGHT_UP_ENTRIES: u64 = 32;
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// A learner may be promoted to voter only if it lags by at most this many entries.
+const MAX_PROMOTION_LAG_ENTRIES: u64 = 32;
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-type Written =
+type WriteResult =
     Result<ClientWriteResponse<TypeConfig>, RaftError<u64, ClientWriteError<u64, EmptyNode>>>;
 
+/// The result of one attempt at a membership change.
 enum Attempt {
     Done,
-    Again,
+    Retry,
 }
 
+/// Initialises a new Raft group with `members` as its voters.
 pub(crate) async fn form(group: &Group, members: &BTreeSet<NodeId>) -> Result<(), FormError> {
     let ids: BTreeSet<u64> = members.iter().map(|node| node.get()).collect();
     match group.raft.initialize(ids).await {
@@ -74,20 +76,21 @@ pub(crate) async fn form(group: &Group, members: &BTreeSet<NodeId>) -> Result<()
 }
 
 pub(crate) async fn add_learner(group: &Arc<Group>, node: NodeId) -> Result<(), MembershipError> {
-    within(group, async || {
-        let Some(metrics) = settled_metrics(group)? else {
-            return Ok(Attempt::Again);
+    retry_until_timeout(group, async || {
+        let Some(metrics) = committed_leader_metrics(group)? else {
+            return Ok(Attempt::Retry);
         };
-        check_member(group, &metrics)?;
-        if nodes(&metrics).contains(&node) {
+        check_self_is_member(group, &metrics)?;
+        if all_nodes(&metrics).contains(&node) {
             return Ok(Attempt::Done);
         }
         let change = ChangeMembers::AddNodes(BTreeMap::from([(node.get(), EmptyNode::new())]));
-        write(group, change).await
+        propose_change(group, change).await
     })
     .await
 }
 
+/// Makes `voters` the set of voters, once the new ones have caught up as learners.
 pub(crate) async fn change_voters(
     group: &Arc<Group>,
     voters: &BTreeSet<NodeId>,
@@ -95,38 +98,39 @@ pub(crate) async fn change_voters(
     if voters.is_empty() {
         return Err(MembershipError::NoVoters);
     }
-    within(group, async || {
-        let Some(metrics) = settled_metrics(group)? else {
-            return Ok(Attempt::Again);
+    retry_until_timeout(group, async || {
+        let Some(metrics) = committed_leader_metrics(group)? else {
+            return Ok(Attempt::Retry);
         };
-        check_member(group, &metrics)?;
+        check_self_is_member(group, &metrics)?;
         let membership = metrics.membership_config.membership();
         let target: BTreeSet<u64> = voters.iter().map(|node| node.get()).collect();
         if *membership.get_joint_config() == [target.clone()] {
             return Ok(Attempt::Done);
         }
         check_caught_up(&metrics, voters)?;
-        // What was a voter stays as a learner: it keeps receiving the log
-        // until it is removed, and can take its place again.
-        write(group, ChangeMembers::ReplaceAllVoters(target)).await
+        // Demoted voters stay as learners: they keep receiving the log until they are removed, and
+        // can be promoted again.
+        propose_change(group, ChangeMembers::ReplaceAllVoters(target)).await
     })
     .await
 }
 
+/// Removes a learner from the group.
 pub(crate) async fn remove(group: &Arc<Group>, node: NodeId) -> Result<(), MembershipError> {
-    within(group, async || {
-        let Some(metrics) = settled_metrics(group)? else {
-            return Ok(Attempt::Again);
+    retry_until_timeout(group, async || {
+        let Some(metrics) = committed_leader_metrics(group)? else {
+            return Ok(Attempt::Retry);
         };
         let membership = metrics.membership_config.membership();
-        if !nodes(&metrics).contains(&node) {
+        if !all_nodes(&metrics).contains(&node) {
             return Ok(Attempt::Done);
         }
-        check_member(group, &metrics)?;
+        check_self_is_member(group, &metrics)?;
         if membership.voter_ids().any(|voter| voter == node.get()) {
             return Err(MembershipError::StillVoter { node });
         }
-        write(
+        propose_change(
             group,
             ChangeMembers::RemoveNodes(BTreeSet::from([node.get()])),
         )
@@ -135,44 +139,44 @@ pub(crate) async fn remove(group: &Arc<Group>, node: NodeId) -> Result<(), Membe
     .await
 }
 
-/// Repeats the attempt until it is done, or for good reason not. The reason
-/// why it is not done is worth more than the fact that time is up.
-async fn within<F, Fut>(group: &Arc<Group>, attempt: F) -> Result<(), MembershipError>
+/// Repeats `attempt` until it is done, fails permanently or times out. If a lagging learner caused
+/// the timeout, that is reported instead of `Timeout`.
+async fn retry_until_timeout<F, Fut>(group: &Arc<Group>, attempt: F) -> Result<(), MembershipError>
 where
     F: Fn() -> Fut,
     Fut: Future<Output = Result<Attempt, MembershipError>>,
 {
-    let deadline = Instant::now() + group.config.membership_deadline;
-    let mut reason = MembershipError::Timeout;
+    let deadline = Instant::now() + group.config.membership_timeout;
+    let mut timeout_error = MembershipError::Timeout;
     loop {
         match tokio::time::timeout_at(deadline, attempt()).await {
             Ok(Ok(Attempt::Done)) => return Ok(()),
-            Ok(Ok(Attempt::Again)) => reason = MembershipError::Timeout,
-            Ok(Err(error @ MembershipError::LearnerBehind { .. })) => reason = error,
+            Ok(Ok(Attempt::Retry)) => timeout_error = MembershipError::Timeout,
+            Ok(Err(error @ MembershipError::LearnerBehind { .. })) => timeout_error = error,
             Ok(Err(error)) => return Err(error),
-            Err(_) => return Err(reason),
+            Err(_) => return Err(timeout_error),
         }
-        if Instant::now() + RETRY_PAUSE >= deadline {
-            return Err(reason);
+        if Instant::now() + RETRY_DELAY >= deadline {
+            return Err(timeout_error);
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-async fn write(
+async fn propose_change(
     group: &Arc<Group>,
     change: ChangeMembers<u64, EmptyNode>,
 ) -> Result<Attempt, MembershipError> {
-    let written: Written = group.raft.change_membership(change, true).await;
-    match written {
-        // Looked at again: only what the metrics say counts as done.
-        Ok(_) => Ok(Attempt::Again),
+    let result: WriteResult = group.raft.change_membership(change, true).await;
+    match result {
+        // Check again: a change counts as done only once the metrics show it.
+        Ok(_) => Ok(Attempt::Retry),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
             let leader = forward.leader_id.map(NodeId::new);
             Err(MembershipError::NotLeader { leader })
         }
         Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => match error {
-            ChangeMembershipError::InProgress(_) => Ok(Attempt::Again),
+            ChangeMembershipError::InProgress(_) => Ok(Attempt::Retry),
             ChangeMembershipError::EmptyMembership(_) => Err(MembershipError::NoVoters),
             ChangeMembershipError::LearnerNotFound(error) => {
                 let node = NodeId::new(error.node_id);
@@ -183,55 +187,56 @@ async fn write(
     }
 }
 
-/// The leader's metrics, unless the membership in them may still be lost with
-/// this leader.
-fn settled_metrics(group: &Group) -> Result<Option<RaftMetrics>, MembershipError> {
+/// Returns the leader's metrics, or `None` while the membership in them is not yet applied and
+/// could still be lost in a leader change. Fails on a node that is not the leader.
+fn committed_leader_metrics(group: &Group) -> Result<Option<RaftMetrics>, MembershipError> {
     let leader = group.leader();
     if leader != Some(group.node()) {
         return Err(MembershipError::NotLeader { leader });
     }
     let metrics = group.raft.metrics().borrow().clone();
-    let is_settled = *metrics.membership_config.log_id() <= metrics.last_applied;
-    Ok(is_settled.then_some(metrics))
+    let is_committed = *metrics.membership_config.log_id() <= metrics.last_applied;
+    Ok(is_committed.then_some(metrics))
 }
 
-/// A leader that was removed leads on until its next heartbeat. openraft would
-/// let it change the group that it is no part of.
-fn check_member(group: &Group, metrics: &RaftMetrics) -> Result<(), MembershipError> {
-    if nodes(metrics).contains(&group.node()) {
+/// A removed leader stays leader until its next heartbeat, and openraft would let it change a group
+/// that it no longer belongs to.
+fn check_self_is_member(group: &Group, metrics: &RaftMetrics) -> Result<(), MembershipError> {
+    if all_nodes(metrics).contains(&group.node()) {
         return Ok(());
     }
     Err(MembershipError::NotLeader { leader: None })
 }
 
-/// Voters and learners.
-pub(crate) fn nodes(metrics: &RaftMetrics) -> BTreeSet<NodeId> {
+/// Returns all voters and learners.
+pub(crate) fn all_nodes(metrics: &RaftMetrics) -> BTreeSet<NodeId> {
     let nodes = metrics.membership_config.nodes();
     nodes.map(|(node, _)| NodeId::new(*node)).collect()
 }
 
-/// A voter that lacks most of the log makes every commit wait for the others.
+/// Rejects new voters that lag too far: until they caught up, every commit would depend on the
+/// remaining voters.
 fn check_caught_up(
     metrics: &RaftMetrics,
     voters: &BTreeSet<NodeId>,
 ) -> Result<(), MembershipError> {
-    let current: BTreeSet<_> = metrics.membership_config.voter_ids().collect();
-    let known = nodes(metrics);
-    let end = metrics.last_log_index.map_or(0, |index| index + 1);
+    let current_voters: BTreeSet<_> = metrics.membership_config.voter_ids().collect();
+    let members = all_nodes(metrics);
+    let log_len = metrics.last_log_index.map_or(0, |index| index + 1);
     for &node in voters {
-        if !known.contains(&node) {
+        if !members.contains(&node) {
             return Err(MembershipError::UnknownNode { node });
         }
-        if current.contains(&node.get()) {
+        if current_voters.contains(&node.get()) {
             continue;
         }
         let matched = metrics
             .replication
             .as_ref()
-            .and_then(|all| all.get(&node.get()));
-        let has = matched.copied().flatten().map_or(0, |id| id.index + 1);
-        let lag = end.saturating_sub(has);
-        if lag > CAUGHT_UP_ENTRIES {
+            .and_then(|replication| replication.get(&node.get()));
+        let replicated_len = matched.copied().flatten().map_or(0, |id| id.index + 1);
+        let lag = log_len.saturating_sub(replicated_len);
+        if lag > MAX_PROMOTION_LAG_ENTRIES {
             return Err(MembershipError::LearnerBehind { node, lag });
         }
     }

@@ -1,4 +1,16 @@
-//! (module documentation missing)
+//! Runs one Raft group on top of openraft 0.9. The cluster state and every shard of the message log
+//! each use their own instance.
+//!
+//! - `replica`: assembles the group and its tasks; start here.
+//! - `group`: state shared by those tasks, and leader lookup.
+//! - `propose`: batches commands into log entries and applies each exactly once.
+//! - `read`: linearizable reads using a read index.
+//! - `election`: leader transfer, and workarounds for openraft's election behaviour.
+//! - `membership`: changes to voters and learners.
+//! - `compaction`, `snapshot`: when to take snapshots, and how to transfer them.
+//! - `network`, `peer`, `server`, `wire`: outgoing RPCs, incoming RPCs and their format.
+//! - `supervisor`: owns the tasks and reports fatal errors.
+//! - `batching`, `io_mode`, `types`: batch growth, where disk I/O runs, openraft type aliases.
 
 pub(crate) mod batching;
 pub(crate) mod compaction;

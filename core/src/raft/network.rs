@@ -1,4 +1,4 @@
-//! openraft's way to other cores.
+//! openraft's network layer: sends AppendEntries, vote and snapshot RPCs to the other Raft members.
 
 use std::fmt;
 use std::future::Future;
@@ -26,63 +26,67 @@ use crate::raft::wire::raft::{WireEntry, WireLogId, WireVote};
 
 type CallError = RPCError<u64, EmptyNode, RaftError<u64>>;
 
-/// Appends above this take longer to carry than openraft waits for an answer.
+/// Appends larger than this may take longer to transfer than openraft waits for a response.
 const LARGE_APPEND_BYTES: usize = 64 * 1024;
-/// How long a large append may take altogether.
+/// Total timeout for a large append, across openraft's retries.
 const LARGE_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Makes a [`PeerNetwork`] for each core that openraft talks to.
-pub(crate) struct PeerNetworks {
+/// Creates a [`PeerNetwork`] for each node that openraft contacts.
+pub(crate) struct PeerNetworkFactory {
     pub(crate) link: Arc<dyn Link>,
-    pub(crate) message_limit: usize,
-    pub(crate) append_bytes: usize,
+    pub(crate) max_message_bytes: usize,
+    pub(crate) max_append_bytes: usize,
     pub(crate) backoff: Duration,
-    pub(crate) later_votes: HigherVotes,
-    pub(crate) silence: QuorumGate,
+    pub(crate) higher_votes: HigherVotes,
+    pub(crate) quorum_gate: QuorumGate,
 }
 
-/// openraft's calls to one core.
+/// openraft's RPC client for one peer.
 ///
-/// openraft 0.9 gives an append up after one heartbeat interval and sends it
-/// anew. That is right for small ones: the retry finds the entries in the
-/// follower's log and is answered at once. A large append would never get
-/// through. Its call is kept here when openraft gives up, and the retry waits
-/// for the rest of it, while a heartbeat keeps the follower from an election.
+/// openraft 0.9 cancels an append after one heartbeat interval and sends it again. That works for
+/// small appends: the retry finds the entries in the follower's log and succeeds at once. A large
+/// append would never complete, so its call is stored here and survives the cancellation. The retry
+/// resumes waiting for it, and sends a heartbeat to keep the follower from starting an election.
 pub(crate) struct PeerNetwork {
     peer: Peer,
-    append_bytes: usize,
+    max_append_bytes: usize,
     backoff: Duration,
-    later_votes: HigherVotes,
-    silence: QuorumGate,
-    large: Mutex<Option<LargeAppend>>,
+    higher_votes: HigherVotes,
+    quorum_gate: QuorumGate,
+    large_append: Mutex<Option<LargeAppend>>,
 }
 
+/// A large append in flight, with the fields needed to recognise openraft's retry of it.
 struct LargeAppend {
     vote: WireVote,
-    previous: Option<WireLogId>,
-    last: LogId,
+    prev_log_id: Option<WireLogId>,
+    last_log_id: LogId,
     call: BoxFuture<'static, Result<PeerResponse, PeerError>>,
 }
 
-impl RaftNetworkFactory<TypeConfig> for PeerNetworks {
+impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
     type Network = PeerNetwork;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> PeerNetwork {
         let node = NodeId::new(target);
         PeerNetwork {
-            peer: Peer::new(node, Arc::clone(&self.link), self.message_limit),
-            append_bytes: self.append_bytes,
+            peer: Peer::new(node, Arc::clone(&self.link), self.max_message_bytes),
+            max_append_bytes: self.max_append_bytes,
             backoff: self.backoff,
-            later_votes: self.later_votes.clone(),
-            silence: self.silence.clone(),
-            large: Mutex::new(None),
+            higher_votes: self.higher_votes.clone(),
+            quorum_gate: self.quorum_gate.clone(),
+            large_append: Mutex::new(None),
         }
     }
 }
 
 impl PeerNetwork {
-    /// The entries that fit into one message, at least one.
-    fn fitting(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> (Vec<WireEntry>, usize) {
+    /// Returns the leading entries that fit into one message (always at least the first) and their
+    /// payload size.
+    fn entries_within_limit(
+        &self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+    ) -> (Vec<WireEntry>, usize) {
         let mut bytes = 0;
         let mut entries = Vec::new();
         for entry in &rpc.entries {
@@ -90,11 +94,11 @@ impl PeerNetwork {
                 openraft::EntryPayload::Normal(payload) => payload.as_slice().len(),
                 openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
             };
-            if !entries.is_empty() && bytes + size > self.append_bytes {
+            if !entries.is_empty() && bytes + size > self.max_append_bytes {
                 break;
             }
             bytes += size;
-            entries.push(WireEntry::of(entry));
+            entries.push(WireEntry::from_entry(entry));
         }
         (entries, bytes)
     }
@@ -107,46 +111,50 @@ impl PeerNetwork {
         self.peer.call(&PeerRequest::Append(message), timeout).await
     }
 
+    /// Starts a large append or resumes the matching one in flight. Returns the response and the
+    /// last entry that it covers, which may precede `last_log_id` on a retry.
     async fn append_large(
         &mut self,
         message: Append,
-        last: LogId,
+        last_log_id: LogId,
         timeout: Duration,
     ) -> Result<(PeerResponse, LogId), PeerError> {
-        let kept = self.kept_large().take_if(|large| {
-            large.vote == message.vote && large.previous == message.previous && large.last <= last
+        let resumable = self.large_append_mut().take_if(|pending| {
+            pending.vote == message.vote
+                && pending.prev_log_id == message.prev_log_id
+                && pending.last_log_id <= last_log_id
         });
         let heartbeat = Append {
             entries: Vec::new(),
             ..message
         };
-        let is_retry = kept.is_some();
+        let is_retry = resumable.is_some();
         if !is_retry {
-            let (vote, previous) = (message.vote, message.previous);
+            let (vote, prev_log_id) = (message.vote, message.prev_log_id);
             let request = PeerRequest::Append(Append {
                 entries: message.entries,
                 ..heartbeat
             });
-            let call = large_call(self.peer.clone(), request.encode());
-            *self.kept_large() = Some(LargeAppend {
+            let call = start_large_append(self.peer.clone(), request.encode());
+            *self.large_append_mut() = Some(LargeAppend {
                 vote,
-                previous,
-                last,
+                prev_log_id,
+                last_log_id,
                 call,
             });
         } else {
-            *self.kept_large() = kept;
+            *self.large_append_mut() = resumable;
         }
         let peer = self.peer.clone();
-        let Some(large) = self.kept_large().as_mut() else {
-            return Err(peer.unexpected());
+        let Some(pending) = self.large_append_mut().as_mut() else {
+            return Err(peer.unexpected_response());
         };
-        let answered = large.last;
-        // When openraft drops this future here, the call stays for the retry.
+        let acked_log_id = pending.last_log_id;
+        // If openraft drops this future here, the call stays in `self` for the retry.
         let response = if is_retry {
             let request = PeerRequest::Append(heartbeat).encode();
-            let beat = std::pin::pin!(peer.call_encoded(request, timeout));
-            match select(&mut large.call, beat).await {
+            let heartbeat_call = std::pin::pin!(peer.call_encoded(request, timeout));
+            match select(&mut pending.call, heartbeat_call).await {
                 Either::Left((response, _)) => response,
                 Either::Right((Ok(PeerResponse::HigherVote(vote)), _)) => {
                     Ok(PeerResponse::HigherVote(vote))
@@ -154,26 +162,31 @@ impl PeerNetwork {
                 Either::Right((_, call)) => call.await,
             }
         } else {
-            (&mut large.call).await
+            (&mut pending.call).await
         };
-        *self.kept_large() = None;
-        Ok((response?, answered))
+        *self.large_append_mut() = None;
+        Ok((response?, acked_log_id))
     }
 
-    fn outvoted(&self, vote: Vote) -> HigherVoteSeen {
-        self.later_votes.offer(self.peer.node, vote)
+    /// Passes a peer's higher vote to `HigherVotes` and returns the error to give openraft in its
+    /// place. openraft 0.9 can crash if it sees that vote in a replication response.
+    fn report_higher_vote(&self, vote: Vote) -> HigherVoteSeen {
+        self.higher_votes.report(self.peer.node, vote)
     }
 
-    fn kept_large(&mut self) -> &mut Option<LargeAppend> {
-        match self.large.get_mut() {
-            Ok(large) => large,
-            // Never locked, so never poisoned; the mutex only makes it `Sync`.
+    fn large_append_mut(&mut self) -> &mut Option<LargeAppend> {
+        match self.large_append.get_mut() {
+            Ok(pending) => pending,
+            // Never locked, so never poisoned; the mutex only makes the type `Sync`.
             Err(poisoned) => poisoned.into_inner(),
         }
     }
 }
 
-fn large_call(peer: Peer, request: Bytes) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
+fn start_large_append(
+    peer: Peer,
+    request: Bytes,
+) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
     Box::pin(async move { peer.call_encoded(request, LARGE_APPEND_TIMEOUT).await })
 }
 
@@ -183,43 +196,48 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        if let Err(silent) = self.silence.check() {
-            return Err(RPCError::Unreachable(Unreachable::new(&silent)));
+        if let Err(quorum_lost) = self.quorum_gate.check() {
+            return Err(RPCError::Unreachable(Unreachable::new(&quorum_lost)));
         }
-        let (entries, bytes) = self.fitting(&rpc);
-        let sent = entries.len();
+        let (entries, bytes) = self.entries_within_limit(&rpc);
+        let entry_count = entries.len();
         let message = Append {
             vote: WireVote::from(&rpc.vote),
-            previous: rpc.prev_log_id.as_ref().map(WireLogId::from),
-            committed: rpc.leader_commit.as_ref().map(WireLogId::from),
+            prev_log_id: rpc.prev_log_id.as_ref().map(WireLogId::from),
+            leader_commit: rpc.leader_commit.as_ref().map(WireLogId::from),
             entries,
         };
-        let last = sent.checked_sub(1).map(|at| rpc.entries[at].log_id);
-        let (response, answered) = match last {
-            Some(last) if bytes > LARGE_APPEND_BYTES => {
-                let (response, answered) =
-                    self.append_large(message, last, option.hard_ttl()).await?;
-                (response, Some(answered))
+        let last_log_id = entry_count
+            .checked_sub(1)
+            .map(|index| rpc.entries[index].log_id);
+        let (response, acked_log_id) = match last_log_id {
+            Some(last_log_id) if bytes > LARGE_APPEND_BYTES => {
+                let (response, acked_log_id) = self
+                    .append_large(message, last_log_id, option.hard_ttl())
+                    .await?;
+                (response, Some(acked_log_id))
             }
             _ => {
-                // A heartbeat in between does not end a large append.
-                if last.is_some() {
-                    *self.kept_large() = None;
+                // New entries supersede a pending large append; a heartbeat does not.
+                if last_log_id.is_some() {
+                    *self.large_append_mut() = None;
                 }
                 let response = self.append_small(message, option.hard_ttl()).await?;
-                (response, last)
+                (response, last_log_id)
             }
         };
         match response {
-            PeerResponse::Appended if answered == rpc.entries.last().map(|entry| entry.log_id) => {
+            PeerResponse::Appended
+                if acked_log_id == rpc.entries.last().map(|entry| entry.log_id) =>
+            {
                 Ok(AppendEntriesResponse::Success)
             }
-            PeerResponse::Appended => Ok(AppendEntriesResponse::PartialSuccess(answered)),
+            PeerResponse::Appended => Ok(AppendEntriesResponse::PartialSuccess(acked_log_id)),
             PeerResponse::Conflict => Ok(AppendEntriesResponse::Conflict),
             PeerResponse::HigherVote(vote) if Vote::from(vote) > rpc.vote => Err(
-                RPCError::Unreachable(Unreachable::new(&self.outvoted(vote.into()))),
+                RPCError::Unreachable(Unreachable::new(&self.report_higher_vote(vote.into()))),
             ),
-            _ => Err(self.peer.unexpected().into()),
+            _ => Err(self.peer.unexpected_response().into()),
         }
     }
 
@@ -230,19 +248,19 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
     ) -> Result<VoteResponse<u64>, CallError> {
         let request = PeerRequest::Vote {
             vote: WireVote::from(&rpc.vote),
-            last: rpc.last_log_id.as_ref().map(WireLogId::from),
+            last_log_id: rpc.last_log_id.as_ref().map(WireLogId::from),
         };
         match self.peer.call(&request, option.hard_ttl()).await? {
             PeerResponse::Voted {
                 vote,
                 granted,
-                last,
+                last_log_id,
             } => Ok(VoteResponse::new(
                 Vote::from(vote),
-                last.map(LogId::from),
+                last_log_id.map(LogId::from),
                 granted,
             )),
-            _ => Err(self.peer.unexpected().into()),
+            _ => Err(self.peer.unexpected_response().into()),
         }
     }
 
@@ -253,13 +271,15 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let sending = std::pin::pin!(sender::send(&self.peer, vote, snapshot));
-        match select(std::pin::pin!(cancel), sending).await {
+        let transfer = std::pin::pin!(sender::send(&self.peer, vote, snapshot));
+        match select(std::pin::pin!(cancel), transfer).await {
             Either::Left((closed, _)) => Err(closed.into()),
-            Either::Right((Ok(sent), _)) if sent.vote > vote => Err(StreamingError::Unreachable(
-                Unreachable::new(&self.outvoted(sent.vote)),
-            )),
-            Either::Right((sent, _)) => sent,
+            Either::Right((Ok(response), _)) if response.vote > vote => {
+                Err(StreamingError::Unreachable(Unreachable::new(
+                    &self.report_higher_vote(response.vote),
+                )))
+            }
+            Either::Right((result, _)) => result,
         }
     }
 
@@ -278,4 +298,4 @@ impl fmt::Debug for PeerNetwork {
 
 #[cfg(test)]
 #[path = "network_tests.rs"]
-mod outvoted_tests;
+mod tests;

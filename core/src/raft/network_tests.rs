@@ -1,4 +1,5 @@
-//! Peers that answer with a later vote, or always ask for the same again.
+//! Tests of the Raft RPC client against peers that respond with a higher vote or keep requesting
+//! the same snapshot chunk.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use quorate_model::ids::{Incarnation, NodeId};
 use quorate_raft_store::{MemoryEngine, SnapshotFile};
 use quorate_transport::{Link, LinkError};
 
-use super::{PeerNetwork, PeerNetworks};
+use super::{PeerNetwork, PeerNetworkFactory};
 use crate::raft::election::check_quorum::QuorumGate;
 use crate::raft::election::higher_vote::HigherVotes;
 use crate::raft::io_mode::IoMode;
@@ -26,105 +27,117 @@ use crate::raft::wire::raft::WireVote;
 use crate::state::core::Core;
 use crate::{CoreConfig, NoObserver, Role, SystemClock};
 
-const ONE: NodeId = NodeId::new(1);
-const TWO: NodeId = NodeId::new(2);
-const SOON: Duration = Duration::from_secs(30);
+const LEADER: NodeId = NodeId::new(1);
+const PEER: NodeId = NodeId::new(2);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Answers everything alike.
-struct Parrot(PeerResponse);
+/// A link that gives the same response to every request.
+struct FixedResponseLink(PeerResponse);
 
-impl Link for Parrot {
+impl Link for FixedResponseLink {
     fn call(
         &self,
         _: NodeId,
         _: Bytes,
         _: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
-        let answer = self.0.encode();
+        let response = self.0.encode();
         async move {
             tokio::task::yield_now().await;
-            Ok(answer)
+            Ok(response)
         }
         .boxed()
     }
 }
 
-fn outvoted() -> Arc<Parrot> {
-    let vote = Vote::new(99, TWO.get());
-    Arc::new(Parrot(PeerResponse::HigherVote(WireVote::from(&vote))))
+fn higher_vote_link() -> Arc<FixedResponseLink> {
+    let vote = Vote::new(99, PEER.get());
+    Arc::new(FixedResponseLink(PeerResponse::HigherVote(WireVote::from(
+        &vote,
+    ))))
 }
 
-async fn network(link: Arc<Parrot>) -> PeerNetwork {
-    let mut networks = PeerNetworks {
+async fn peer_network(link: Arc<FixedResponseLink>) -> PeerNetwork {
+    let mut factory = PeerNetworkFactory {
         link,
-        message_limit: 1 << 20,
-        append_bytes: 1 << 20,
+        max_message_bytes: 1 << 20,
+        max_append_bytes: 1 << 20,
         backoff: Duration::from_millis(1),
-        later_votes: HigherVotes::default(),
-        silence: QuorumGate::default(),
+        higher_votes: HigherVotes::default(),
+        quorum_gate: QuorumGate::default(),
     };
-    networks.new_client(TWO.get(), &EmptyNode::new()).await
+    factory.new_client(PEER.get(), &EmptyNode::new()).await
 }
 
-/// openraft would end its replication to the node before its core knows why.
+/// Given the vote itself, openraft would stop replicating to the peer before its main task had
+/// learnt why.
 #[tokio::test]
-async fn a_later_vote_is_not_told_as_an_answer() {
+async fn higher_vote_is_reported_as_unreachable() {
     let append = AppendEntriesRequest::<TypeConfig> {
-        vote: Vote::new_committed(1, ONE.get()),
+        vote: Vote::new_committed(1, LEADER.get()),
         prev_log_id: None,
         entries: Vec::new(),
         leader_commit: None,
     };
-    let mut network = network(outvoted()).await;
-    let answer = network.append_entries(append, RPCOption::new(SOON)).await;
-    let error = answer.unwrap_err();
+    let mut network = peer_network(higher_vote_link()).await;
+    let result = network
+        .append_entries(append, RPCOption::new(TIMEOUT))
+        .await;
+    let error = result.unwrap_err();
     assert!(matches!(&error, RPCError::Unreachable(_)), "{error}");
 }
 
 #[tokio::test]
-async fn a_leader_that_is_told_of_a_later_vote_takes_it_over_and_goes_on() {
-    let config = CoreConfig::new(ONE, Incarnation::new(1), 0);
+async fn leader_adopts_higher_vote_without_failing() {
+    let config = CoreConfig::new(LEADER, Incarnation::new(1), 0);
     let engine = Arc::new(MemoryEngine::new());
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
-    let core = Core::start(config, engine, IoMode::Thread, outvoted(), clock, observer);
+    let core = Core::start(
+        config,
+        engine,
+        IoMode::Thread,
+        higher_vote_link(),
+        clock,
+        observer,
+    );
     let core = core.await.unwrap();
-    core.form(BTreeSet::from([ONE])).await.unwrap();
-    let told = async {
+    core.form(BTreeSet::from([LEADER])).await.unwrap();
+    let term_adopted = async {
         while core.metrics().role != Role::Leader {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        // The first word to the new node is answered with the later vote.
-        let adding = core.clone();
-        let adding = tokio::spawn(async move { adding.add_learner(TWO).await });
+        // The new learner responds to its first append with the higher vote.
+        let leader = core.clone();
+        let add_learner_task = tokio::spawn(async move { leader.add_learner(PEER).await });
         while core.metrics().term < 99 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        adding.abort();
+        add_learner_task.abort();
     };
-    tokio::time::timeout(SOON, told).await.unwrap();
+    tokio::time::timeout(TIMEOUT, term_adopted).await.unwrap();
     assert_eq!(core.failed().now_or_never(), None);
     core.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_peer_that_asks_for_the_same_chunk_for_ever_is_given_up() {
+async fn snapshot_transfer_fails_if_peer_repeats_chunk_request() {
     let chunks = vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")];
     let snapshot = || Snapshot::<TypeConfig> {
         meta: SnapshotMeta::default(),
         snapshot: Box::new(SnapshotFile::from_chunks(chunks.clone())),
     };
-    // A chunk in the middle, and the end.
+    // Index 1 requests the second chunk; index 2 requests the finish message.
     for index in [1, 2] {
-        let again = Arc::new(Parrot(PeerResponse::SnapshotNext { index }));
-        let mut network = network(again).await;
-        let vote = Vote::new_committed(1, ONE.get());
-        let sending = network.full_snapshot(
+        let link = Arc::new(FixedResponseLink(PeerResponse::SnapshotNext { index }));
+        let mut network = peer_network(link).await;
+        let vote = Vote::new_committed(1, LEADER.get());
+        let transfer = network.full_snapshot(
             vote,
             snapshot(),
             std::future::pending(),
-            RPCOption::new(SOON),
+            RPCOption::new(TIMEOUT),
         );
-        let sent = tokio::time::timeout(SOON, sending).await.unwrap();
-        assert!(sent.is_err(), "{index}");
+        let result = tokio::time::timeout(TIMEOUT, transfer).await.unwrap();
+        assert!(result.is_err(), "{index}");
     }
 }

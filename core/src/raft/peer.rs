@@ -1,4 +1,4 @@
-//! One core as seen from another: typed calls over a link.
+//! Typed RPC client for one Raft peer: encodes requests, and decodes and validates responses.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,31 +14,32 @@ use crate::raft::types::TypeConfig;
 use crate::raft::wire::check;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
-/// Calls one core. Cheap to clone.
+/// Client for one peer. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     link: Arc<dyn Link>,
-    message_limit: usize,
+    max_message_bytes: usize,
 }
 
-/// Why a peer gave no usable answer.
+/// Why a call to a peer returned no usable response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error(transparent)]
     Link(#[from] LinkError),
-    #[error("node {node} refused: {refusal}")]
+    /// The peer refused the request, or its response failed validation.
+    #[error("node {node} refused the request: {refusal}")]
     Refused { node: NodeId, refusal: Refusal },
-    #[error("node {node} answered what was not asked")]
-    Unexpected { node: NodeId },
+    #[error("node {node} sent an unexpected response")]
+    UnexpectedResponse { node: NodeId },
 }
 
 impl Peer {
-    pub(crate) fn new(node: NodeId, link: Arc<dyn Link>, message_limit: usize) -> Self {
+    pub(crate) fn new(node: NodeId, link: Arc<dyn Link>, max_message_bytes: usize) -> Self {
         Self {
             node,
             link,
-            message_limit,
+            max_message_bytes,
         }
     }
 
@@ -55,30 +56,30 @@ impl Peer {
         request: Bytes,
         timeout: Duration,
     ) -> Result<PeerResponse, PeerError> {
-        if request.len() > self.message_limit {
+        if request.len() > self.max_message_bytes {
             return Err(PeerError::Link(LinkError::TooLarge {
                 to: self.node,
                 bytes: request.len(),
-                limit: self.message_limit,
+                limit: self.max_message_bytes,
             }));
         }
-        let answer = self.link.call(self.node, request, timeout).await?;
-        match PeerResponse::decode(&answer, self.message_limit) {
-            Ok(PeerResponse::Refused(refusal)) | Err(refusal) => Err(self.refused(refusal)),
-            Ok(response) => match check::check_answer(&response) {
+        let encoded_response = self.link.call(self.node, request, timeout).await?;
+        match PeerResponse::decode(&encoded_response, self.max_message_bytes) {
+            Ok(PeerResponse::Refused(refusal)) | Err(refusal) => Err(self.refusal_error(refusal)),
+            Ok(response) => match check::check_response(&response) {
                 Ok(()) => Ok(response),
-                Err(refusal) => Err(self.refused(refusal)),
+                Err(refusal) => Err(self.refusal_error(refusal)),
             },
         }
     }
 
-    pub(crate) fn refused(&self, refusal: Refusal) -> PeerError {
+    pub(crate) fn refusal_error(&self, refusal: Refusal) -> PeerError {
         let node = self.node;
         PeerError::Refused { node, refusal }
     }
 
-    pub(crate) fn unexpected(&self) -> PeerError {
-        PeerError::Unexpected { node: self.node }
+    pub(crate) fn unexpected_response(&self) -> PeerError {
+        PeerError::UnexpectedResponse { node: self.node }
     }
 }
 
@@ -88,13 +89,15 @@ impl fmt::Debug for Peer {
     }
 }
 
-/// openraft retries a `Network` error at once and an `Unreachable` one after a
-/// backoff. A call that timed out has waited already; all else must not spin.
+/// openraft retries a `Network` error at once and an `Unreachable` error after a backoff. A call
+/// that timed out has already waited; all other errors need the backoff to avoid a busy loop.
 impl<E: std::error::Error> From<PeerError> for RPCError<u64, EmptyNode, E> {
     fn from(error: PeerError) -> Self {
         match error {
             PeerError::Link(LinkError::Timeout { .. }) => Self::Network(NetworkError::new(&error)),
-            PeerError::Link(_) | PeerError::Refused { .. } | PeerError::Unexpected { .. } => {
+            PeerError::Link(_)
+            | PeerError::Refused { .. }
+            | PeerError::UnexpectedResponse { .. } => {
                 Self::Unreachable(Unreachable::new(&AnyError::new(&error)))
             }
         }

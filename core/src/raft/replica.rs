@@ -1,8 +1,8 @@
-//! This node's part in one Raft group, whatever the group agrees on.
+//! This node's replica of one Raft group, independent of the state machine: wires together the
+//! store, openraft and the background tasks.
 //!
-//! ```text
-//! open ── Opening ── spawn: the tasks of its own kind ── run ──> Replica
-//! ```
+//! Call `ReplicaBuilder::open`, add tasks specific to the state machine with `spawn`, then call
+//! `run` to get the `Replica`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,7 +30,7 @@ use crate::raft::election::restored_leader::RestoredLeadership;
 use crate::raft::group::Group;
 use crate::raft::io_mode::{IoHandle, IoMode};
 use crate::raft::membership;
-use crate::raft::network::PeerNetworks;
+use crate::raft::network::PeerNetworkFactory;
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::propose::entry_writer::{EntryCounters, EntryWriter};
 use crate::raft::propose::leader_queue::LeaderQueue;
@@ -48,131 +48,134 @@ use crate::state::clock::WallClock;
 use crate::state::core::StartError;
 use crate::state::entry_time::EntryTime;
 
-/// A handle; clones share the replica. Ends with [`Replica::shutdown`].
+/// A cloneable handle to a running replica. Stop it with [`Replica::shutdown`].
 pub(crate) struct Replica {
-    parts: Arc<Parts>,
+    inner: Arc<Inner>,
 }
 
-struct Parts {
+struct Inner {
     group: Arc<Group>,
     server: PeerServer,
-    /// Readers that wait for this node as the leader.
-    leading: ReadRounds,
-    rivals: Arc<CampaignTrigger>,
-    queue: Arc<ProposalQueue>,
-    intake: Arc<LeaderQueue>,
-    proposer: Arc<ProposerCounters>,
-    entries: Arc<EntryCounters>,
-    time: Arc<EntryTime>,
+    /// Read-index requests that wait for this node to confirm its leadership.
+    leader_reads: ReadRounds,
+    campaign_trigger: Arc<CampaignTrigger>,
+    proposal_queue: Arc<ProposalQueue>,
+    leader_queue: Arc<LeaderQueue>,
+    proposer_counters: Arc<ProposerCounters>,
+    entry_counters: Arc<EntryCounters>,
+    entry_time: Arc<EntryTime>,
     meter: StoreMeter,
     applied: watch::Receiver<u64>,
-    takeover: mpsc::Sender<NodeId>,
+    /// Asks the leader transfer task to replace the given leader.
+    leader_transfer_tx: mpsc::Sender<NodeId>,
     failure: Arc<watch::Sender<Option<CoreFailure>>>,
-    owned: Mutex<Option<Owned>>,
+    /// `None` after shutdown.
+    join_handles: Mutex<Option<JoinHandles>>,
 }
 
-/// What shutdown joins.
-struct Owned {
+/// The task and the I/O worker that shutdown waits for.
+struct JoinHandles {
     supervisor: tokio::task::JoinHandle<()>,
     io: IoHandle,
 }
 
-/// What the log is applied to, and what else depends on that.
+/// The state machine that the log is applied to, and the hooks that the replica needs into it.
 pub(crate) struct ReplicaState<M> {
     pub(crate) machine: Arc<RwLock<M>>,
-    /// Where the machine looks before it decodes an entry.
-    pub(crate) own_batches: Arc<BatchCache>,
-    /// Counts the applied entries: the last revision and one.
+    /// Batches written by this node, which the machine can apply without decoding them.
+    pub(crate) batch_cache: Arc<BatchCache>,
+    /// The number of applied entries: the last applied index plus one.
     pub(crate) applied: watch::Receiver<u64>,
-    /// The latest time that any entry carried.
-    pub(crate) time: Box<dyn Fn() -> Timestamp + Send + Sync>,
-    /// Looks at what another node sends as a snapshot.
-    pub(crate) check: ValidatorFactory,
+    /// Returns the latest timestamp of any applied entry.
+    pub(crate) state_time: Box<dyn Fn() -> Timestamp + Send + Sync>,
+    /// Creates a validator for a snapshot received from the leader.
+    pub(crate) new_validator: ValidatorFactory,
 }
 
-/// A replica whose tasks are still being gathered.
+/// An opened replica to which more tasks can still be added.
 pub(crate) struct ReplicaBuilder {
-    parts: Parts,
+    inner: Inner,
     log: LogReader<TypeConfig>,
     supervisor: Supervisor,
     io: IoHandle,
 }
 
 impl ReplicaBuilder {
-    /// Opens the store in `engine`, restores the machine and joins the group that the store
-    /// knows of, if any.
+    /// Opens the store in `engine`, restores the state machine and rejoins the Raft group recorded
+    /// in the store, if any.
     pub(crate) async fn open<M: Machine<Reply = Outcomes>>(
         config: CoreConfig,
-        subject: ReplicaState<M>,
+        state: ReplicaState<M>,
         engine: Arc<dyn Engine>,
         io: IoMode,
         link: Arc<dyn Link>,
         clock: Arc<dyn WallClock>,
     ) -> Result<Self, StartError> {
-        config.check().map_err(StartError::Config)?;
+        config.validate().map_err(StartError::Config)?;
         let raft_config = config.raft_config().validate();
         let raft_config = raft_config.map_err(|error| StartError::Config(error.to_string()))?;
         let store_config = io.store_config(&config);
-        let (mut log, states, worker) =
-            quorate_raft_store::open(engine, subject.machine, store_config)?;
-        let (health, meter, reader) = (log.health(), log.meter(), log.reader());
-        let io = io.run(worker)?;
-        let later_votes = HigherVotes::default();
-        let silence = QuorumGate::default();
-        let networks = PeerNetworks {
+        let (mut log, state_store, worker) =
+            quorate_raft_store::open(engine, state.machine, store_config)?;
+        let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
+        let io = io.start_worker(worker)?;
+        let higher_votes = HigherVotes::default();
+        let quorum_gate = QuorumGate::default();
+        let network_factory = PeerNetworkFactory {
             link: Arc::clone(&link),
-            message_limit: config.limits.message_bytes,
-            append_bytes: config.limits.append_bytes,
-            backoff: config.heartbeat,
-            later_votes: later_votes.clone(),
-            silence: silence.clone(),
+            max_message_bytes: config.limits.message_bytes,
+            max_append_bytes: config.limits.append_bytes,
+            backoff: config.heartbeat_interval,
+            higher_votes: higher_votes.clone(),
+            quorum_gate: quorum_gate.clone(),
         };
         let id = config.node.get();
-        let inherited = RestoredLeadership::find(id, &mut log).await;
-        let inherited = inherited.map_err(|error| StartError::Raft(error.to_string()))?;
-        let raft = Raft::new(id, Arc::new(raft_config), networks, log, states).await;
+        let restored_leadership = RestoredLeadership::load(id, &mut log).await;
+        let restored_leadership =
+            restored_leadership.map_err(|error| StartError::Raft(error.to_string()))?;
+        let raft = Raft::new(id, Arc::new(raft_config), network_factory, log, state_store).await;
         let raft = raft.map_err(|error| match health.error() {
             Some(error) => StartError::Store(error),
             None => StartError::Raft(error.to_string()),
         })?;
-        silence.follow(raft.metrics());
-        let group = Arc::new(Group::new(config, raft, inherited, link));
+        quorum_gate.attach(raft.metrics());
+        let group = Arc::new(Group::new(config, raft, restored_leadership, link));
         let mut supervisor = Supervisor::new(Arc::clone(&group), health);
-        supervisor.spawn("later votes", later_votes.run(Arc::clone(&group)));
-        let time = Arc::new(EntryTime::new(clock, subject.time));
-        let parts = assemble(
+        supervisor.spawn("higher votes", higher_votes.run(Arc::clone(&group)));
+        let entry_time = Arc::new(EntryTime::new(clock, state.state_time));
+        let inner = start_tasks(
             group,
             &mut supervisor,
-            (subject.own_batches, subject.check),
-            (time, meter, subject.applied),
+            (state.batch_cache, state.new_validator),
+            (entry_time, meter, state.applied),
         );
         Ok(Self {
-            parts,
-            log: reader,
+            inner,
+            log: log_reader,
             supervisor,
             io,
         })
     }
 
     pub(crate) fn group(&self) -> &Arc<Group> {
-        &self.parts.group
+        &self.inner.group
     }
 
     pub(crate) fn meter(&self) -> StoreMeter {
-        self.parts.meter.clone()
+        self.inner.meter.clone()
     }
 
-    /// Whoever has one keeps the store open.
+    /// Returns a log reader, which keeps the store open until it is dropped.
     pub(crate) fn log(&self) -> LogReader<TypeConfig> {
         self.log.clone()
     }
 
-    /// Readers that wait for this node as the leader.
-    pub(crate) fn leading(&self) -> ReadRounds {
-        self.parts.leading.clone()
+    /// Returns the queue of read-index requests that this node serves as leader.
+    pub(crate) fn leader_reads(&self) -> ReadRounds {
+        self.inner.leader_reads.clone()
     }
 
-    /// A task that is to run for as long as the replica does.
+    /// Spawns a task that must run until shutdown. If it exits earlier, the replica fails.
     pub(crate) fn spawn(
         &mut self,
         name: &'static str,
@@ -181,256 +184,279 @@ impl ReplicaBuilder {
         self.supervisor.spawn(name, task);
     }
 
+    /// Starts supervising the tasks and returns the replica.
     pub(crate) fn run(self) -> Replica {
-        let owned = Owned {
+        let join_handles = JoinHandles {
             supervisor: crate::spawn(self.supervisor.run()),
             io: self.io,
         };
-        let parts = Parts {
-            owned: Mutex::new(Some(owned)),
-            ..self.parts
+        let inner = Inner {
+            join_handles: Mutex::new(Some(join_handles)),
+            ..self.inner
         };
         Replica {
-            parts: Arc::new(parts),
+            inner: Arc::new(inner),
         }
     }
 }
 
-type Batches = (Arc<BatchCache>, ValidatorFactory);
-type Store = (Arc<EntryTime>, StoreMeter, watch::Receiver<u64>);
+type MachineHooks = (Arc<BatchCache>, ValidatorFactory);
+type StoreHandles = (Arc<EntryTime>, StoreMeter, watch::Receiver<u64>);
 
-fn assemble(
+/// Spawns the proposal, election and read tasks that every replica needs.
+fn start_tasks(
     group: Arc<Group>,
     supervisor: &mut Supervisor,
-    (own_batches, check): Batches,
-    (time, meter, applied): Store,
-) -> Parts {
+    (batch_cache, new_validator): MachineHooks,
+    (entry_time, meter, applied): StoreHandles,
+) -> Inner {
     let limits = group.config.limits.clone();
-    let queue = Arc::new(ProposalQueue::new(limits.clone()));
+    let proposal_queue = Arc::new(ProposalQueue::new(limits.clone()));
     let leadership = group.raft.server_metrics();
-    let intake = Arc::new(LeaderQueue::new(
+    let leader_queue = Arc::new(LeaderQueue::new(
         limits.clone(),
         group.node().get(),
         leadership,
     ));
-    let (proposer, entries) = <(Arc<ProposerCounters>, Arc<EntryCounters>)>::default();
-    let (leading, rounds) = ReadRounds::new(limits.waiting_reads);
+    let (proposer_counters, entry_counters) =
+        <(Arc<ProposerCounters>, Arc<EntryCounters>)>::default();
+    let (leader_reads, round_runner) = ReadRounds::new(limits.waiting_reads);
     let writer = EntryWriter::new(
         Arc::clone(&group),
-        Arc::clone(&intake),
-        own_batches,
-        Arc::clone(&time),
-        Arc::clone(&entries),
+        Arc::clone(&leader_queue),
+        batch_cache,
+        Arc::clone(&entry_time),
+        Arc::clone(&entry_counters),
     );
-    let own = Proposer::new(
+    let proposer = Proposer::new(
         Arc::clone(&group),
-        Arc::clone(&queue),
-        Arc::clone(&intake),
-        Arc::clone(&proposer),
+        Arc::clone(&proposal_queue),
+        Arc::clone(&leader_queue),
+        Arc::clone(&proposer_counters),
     );
     supervisor.spawn("entry writer", writer.run());
-    supervisor.spawn("proposer", own.run());
-    let rivals = Arc::new(CampaignTrigger::new());
-    let standing = Arc::clone(&rivals).run(Arc::clone(&group));
-    supervisor.spawn("rivals", standing);
-    let (takeover, asked) = mpsc::channel(1);
-    supervisor.spawn("takeover", leader_transfer::run(Arc::clone(&group), asked));
-    let asked = Arc::clone(&group);
+    supervisor.spawn("proposer", proposer.run());
+    let campaign_trigger = Arc::new(CampaignTrigger::new());
+    let campaign_task = Arc::clone(&campaign_trigger).run(Arc::clone(&group));
+    supervisor.spawn("campaign trigger", campaign_task);
+    let (leader_transfer_tx, leader_transfer_rx) = mpsc::channel(1);
     supervisor.spawn(
-        "rounds of reads as the leader",
-        rounds.run(group.watch_stop(), move || {
-            reader::confirm_leadership(Arc::clone(&asked))
+        "leader transfer",
+        leader_transfer::run(Arc::clone(&group), leader_transfer_rx),
+    );
+    let read_group = Arc::clone(&group);
+    supervisor.spawn(
+        "leader read rounds",
+        round_runner.run(group.watch_stop(), move || {
+            reader::confirm_leadership(Arc::clone(&read_group))
         }),
     );
-    Parts {
+    Inner {
         server: PeerServer::new(
             Arc::clone(&group),
-            Arc::clone(&intake),
-            leading.clone(),
-            Arc::clone(&rivals),
-            (takeover.clone(), check),
+            Arc::clone(&leader_queue),
+            leader_reads.clone(),
+            Arc::clone(&campaign_trigger),
+            (leader_transfer_tx.clone(), new_validator),
         ),
-        leading,
-        rivals,
+        leader_reads,
+        campaign_trigger,
         group,
-        queue,
-        intake,
-        proposer,
-        entries,
-        time,
+        proposal_queue,
+        leader_queue,
+        proposer_counters,
+        entry_counters,
+        entry_time,
         meter,
         applied,
-        takeover,
+        leader_transfer_tx,
         failure: supervisor.failure(),
-        owned: Mutex::new(None),
+        join_handles: Mutex::new(None),
     }
 }
 
 impl Replica {
     pub(crate) fn group(&self) -> &Arc<Group> {
-        &self.parts.group
+        &self.inner.group
     }
 
-    /// The serving side of [`Link`]: answers what another core asked. Bytes
-    /// that are no request get an answer that says so.
+    /// Handles a request that a peer sent over a [`Link`]. Malformed input gets an error response.
     pub(crate) async fn handle(&self, from: NodeId, request: Bytes) -> Bytes {
-        self.parts.server.handle(from, &request).await
+        self.inner.server.handle(from, &request).await
     }
 
-    pub(crate) async fn propose_within(
+    pub(crate) async fn propose_with_timeout(
         &self,
         commands: Vec<Command>,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<Replies, ProposeError> {
-        proposer::propose(&self.parts.queue, commands, deadline).await
+        proposer::propose(&self.inner.proposal_queue, commands, timeout).await
     }
 
-    /// Returns when they have taken effect, however long that takes.
+    /// Waits, without a timeout, until the leader has applied the commands.
     pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
-        proposer::propose_patiently(&self.parts.queue, commands).await
+        proposer::propose_without_timeout(&self.inner.proposal_queue, commands).await
     }
 
-    /// Returns when this node has applied them, too.
-    pub(crate) async fn propose_and_see(
+    /// Like `propose`, but also waits until this node has applied the commands.
+    pub(crate) async fn propose_and_wait_applied(
         &self,
         commands: Vec<Command>,
     ) -> Result<Replies, ProposeError> {
-        proposer::propose_and_see(&self.parts.queue, commands, self.watch_applied()).await
+        proposer::propose_and_wait_applied(
+            &self.inner.proposal_queue,
+            commands,
+            self.watch_applied(),
+        )
+        .await
     }
 
-    /// Has the request of a replicant written, whoever leads. `encoded` is what it came as.
+    /// Forwards the request of a replicant (a node outside the Raft group) to the leader and
+    /// returns the encoded outcome. `encoded` is the request as received.
     pub(crate) async fn relay(
         &self,
         request: Request,
         encoded: &[u8],
     ) -> Result<Vec<u8>, FeedRefusal> {
-        let deadline = self.parts.group.config.propose_deadline;
-        let relayed = relay::relay(&self.parts.group, &self.parts.intake, request, encoded);
-        match tokio::time::timeout(deadline, relayed).await {
-            Ok(answer) => answer,
-            Err(_) => Err(FeedRefusal::Undecided {
-                detail: String::from("no leader has answered in time"),
+        let timeout = self.inner.group.config.propose_timeout;
+        let relayed = relay::relay(
+            &self.inner.group,
+            &self.inner.leader_queue,
+            request,
+            encoded,
+        );
+        match tokio::time::timeout(timeout, relayed).await {
+            Ok(result) => result,
+            Err(_) => Err(FeedRefusal::Unavailable {
+                detail: String::from("timed out waiting for a leader to respond"),
             }),
         }
     }
 
-    /// What time it would be in the state if an entry were applied now.
+    /// The timestamp that the state would have if an entry were applied now.
     pub(crate) fn entry_time(&self) -> Timestamp {
-        self.parts.time.now()
+        self.inner.entry_time.now()
     }
 
-    /// Counts the applied entries: the last revision and one.
+    /// Watches the number of applied entries: the last applied index plus one.
     pub(crate) fn watch_applied(&self) -> watch::Receiver<u64> {
-        self.parts.applied.clone()
+        self.inner.applied.clone()
     }
 
-    /// Stands for election until somebody else leads than `from`.
-    pub(crate) fn take_over(&self, from: NodeId) {
-        // Full means that it is being done.
-        let _ = self.parts.takeover.try_send(from);
+    /// Starts campaigning in the background until a node other than `from` is leader.
+    pub(crate) fn take_leadership_from(&self, from: NodeId) {
+        // A full channel means that a transfer is already pending.
+        let _ = self.inner.leader_transfer_tx.try_send(from);
     }
 
-    /// The term, if this node leads as far as it knows.
-    pub(crate) fn led_term(&self) -> Option<u64> {
-        let group = &self.parts.group;
+    /// The current term, if this node believes that it is the leader.
+    pub(crate) fn leader_term(&self) -> Option<u64> {
+        let group = &self.inner.group;
         let term = group.raft.server_metrics().borrow().vote.leader_id.term;
         (group.leader() == Some(group.node())).then_some(term)
     }
 
-    /// Has most nodes say so. All that another leader may have shown of the log is applied then.
-    pub(crate) async fn confirm_lead(&self) -> Result<(), Refusal> {
-        let index = self.parts.leading.join().await?;
-        let mut applied = self.parts.applied.clone();
-        let is_applied = applied.wait_for(|applied| *applied >= index).await;
+    /// Confirms leadership with a quorum, then waits until this node has applied every entry that
+    /// an earlier leader may have exposed.
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), Refusal> {
+        let read_index = self.inner.leader_reads.join().await?;
+        let mut applied = self.inner.applied.clone();
+        let is_applied = applied.wait_for(|applied| *applied >= read_index).await;
         is_applied.map(|_| ()).map_err(|_| Refusal::Stopped)
     }
 
-    /// While the answer lives, this core does not take back what it hands over.
-    pub(crate) fn yield_lead(&self) -> YieldGuard {
-        self.parts.rivals.yield_lead()
+    /// Keeps this node from reclaiming a leadership that it is transferring, until the guard is
+    /// dropped.
+    pub(crate) fn yield_leadership(&self) -> YieldGuard {
+        self.inner.campaign_trigger.yield_leadership()
     }
 
     pub(crate) fn metrics(&self) -> CoreMetrics {
-        let parts = &self.parts;
-        let raft = parts.group.raft.metrics().borrow().clone();
+        let inner = &self.inner;
+        let raft_metrics = inner.group.raft.metrics().borrow().clone();
         let revision = |id: crate::raft::types::LogId| Revision::new(id.index);
-        let voters: BTreeSet<_> = raft
+        let voters: BTreeSet<_> = raft_metrics
             .membership_config
             .voter_ids()
             .map(NodeId::new)
             .collect();
         CoreMetrics {
-            node: parts.group.node(),
-            role: metrics::role_of(raft.state),
-            term: raft.current_term,
-            leader: parts.group.leader(),
-            last_log: raft.last_log_index.map(Revision::new),
-            applied: raft.last_applied.map(revision),
-            snapshot: raft.snapshot.map(revision),
-            purged: raft.purged.map(revision),
-            learners: membership::nodes(&raft)
+            node: inner.group.node(),
+            role: metrics::role_from_state(raft_metrics.state),
+            term: raft_metrics.current_term,
+            leader: inner.group.leader(),
+            last_log: raft_metrics.last_log_index.map(Revision::new),
+            applied: raft_metrics.last_applied.map(revision),
+            snapshot: raft_metrics.snapshot.map(revision),
+            purged: raft_metrics.purged.map(revision),
+            learners: membership::all_nodes(&raft_metrics)
                 .difference(&voters)
                 .copied()
                 .collect(),
             voters,
-            is_joint: raft.membership_config.membership().get_joint_config().len() > 1,
-            millis_since_quorum: raft.millis_since_quorum_ack,
-            matched: raft
+            is_joint: raft_metrics
+                .membership_config
+                .membership()
+                .get_joint_config()
+                .len()
+                > 1,
+            millis_since_quorum: raft_metrics.millis_since_quorum_ack,
+            matched: raft_metrics
                 .replication
                 .iter()
                 .flatten()
                 .map(|(node, id)| (NodeId::new(*node), id.map(revision)))
                 .collect(),
             proposals: ProposalMetrics {
-                waiting_commands: parts.queue.len() as u64,
-                waiting_requests: parts.intake.len() as u64,
-                requests: parts.proposer.requests.load(Relaxed),
-                commands: parts.proposer.commands.load(Relaxed),
-                retries: parts.proposer.retries.load(Relaxed),
-                entries: parts.entries.entries.load(Relaxed),
-                entry_bytes: parts.entries.bytes.load(Relaxed),
+                waiting_commands: inner.proposal_queue.command_count() as u64,
+                waiting_requests: inner.leader_queue.len() as u64,
+                requests: inner.proposer_counters.requests.load(Relaxed),
+                commands: inner.proposer_counters.commands.load(Relaxed),
+                retries: inner.proposer_counters.retries.load(Relaxed),
+                entries: inner.entry_counters.entries.load(Relaxed),
+                entry_bytes: inner.entry_counters.bytes.load(Relaxed),
             },
             store: StoreMetrics {
-                log_bytes_since_snapshot: parts.meter.log_bytes_since_snapshot(),
-                log_entries_since_snapshot: parts.meter.log_entries_since_snapshot(),
-                snapshot_bytes: parts.meter.snapshot_bytes(),
+                log_bytes_since_snapshot: inner.meter.log_bytes_since_snapshot(),
+                log_entries_since_snapshot: inner.meter.log_entries_since_snapshot(),
+                snapshot_bytes: inner.meter.snapshot_bytes(),
             },
         }
     }
 
-    /// Waits until this replica cannot go on; for ever if that never happens. The
-    /// node has to stop then.
+    /// Resolves when the replica fails fatally, which may be never. The node must then stop.
     pub(crate) async fn failed(&self) -> CoreFailure {
-        let mut failure = self.parts.failure.subscribe();
+        let mut failure = self.inner.failure.subscribe();
         loop {
             if let Some(failure) = failure.borrow_and_update().clone() {
                 return failure;
             }
             if failure.changed().await.is_err() {
-                // The sender is in `self`: this cannot be.
+                // Unreachable: `self` owns the sender.
                 return CoreFailure::Task("supervisor");
             }
         }
     }
 
-    /// Stops taking part and returns when every task has ended and the store
-    /// is let go of. What is under way gets `Stopped`. A second call returns
-    /// once the first is through.
+    /// Stops the replica and waits until all tasks have exited and the store is closed. Pending
+    /// operations fail with `Stopped`. A concurrent call waits for the first to finish.
     pub(crate) async fn shutdown(&self) {
-        let mut owned = self.parts.owned.lock().await;
-        let Some(owned) = owned.take() else { return };
-        self.parts.group.stop();
-        // openraft logs what its task ended with; here it only has to end.
-        let _ = self.parts.group.raft.shutdown().await;
-        let _ = owned.supervisor.await;
-        owned.io.join().await;
+        let mut join_handles = self.inner.join_handles.lock().await;
+        let Some(join_handles) = join_handles.take() else {
+            return;
+        };
+        self.inner.group.stop();
+        // openraft logs its own exit status; it only has to have stopped.
+        let _ = self.inner.group.raft.shutdown().await;
+        let _ = join_handles.supervisor.await;
+        join_handles.io.join().await;
     }
 }
 
 impl Clone for Replica {
     fn clone(&self) -> Self {
         Self {
-            parts: Arc::clone(&self.parts),
+            inner: Arc::clone(&self.inner),
         }
     }
 }
@@ -438,7 +464,7 @@ impl Clone for Replica {
 impl fmt::Debug for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica")
-            .field("group", &self.parts.group)
+            .field("group", &self.inner.group)
             .finish_non_exhaustive()
     }
 }

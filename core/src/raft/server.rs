@@ -1,4 +1,5 @@
-//! The serving side of a link: what other cores ask of this one.
+//! Serves the RPCs that other members send to this Raft replica. Requests are validated before they
+//! reach openraft.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,34 +23,35 @@ use crate::raft::wire::raft::{WireLogId, WireVote};
 
 pub(crate) struct PeerServer {
     group: Arc<Group>,
-    intake: Arc<LeaderQueue>,
-    /// Readers that wait for this node as the leader.
-    leading: ReadRounds,
-    rivals: Arc<CampaignTrigger>,
-    takeover: mpsc::Sender<NodeId>,
-    receiver: Arc<Mutex<SnapshotReceiver>>,
+    leader_queue: Arc<LeaderQueue>,
+    /// Read-index requests that wait for this node to confirm its leadership.
+    leader_reads: ReadRounds,
+    campaign_trigger: Arc<CampaignTrigger>,
+    /// Asks the leader transfer task to replace the given leader.
+    leader_transfer_tx: mpsc::Sender<NodeId>,
+    snapshot_receiver: Arc<Mutex<SnapshotReceiver>>,
 }
 
 impl PeerServer {
     pub(crate) fn new(
         group: Arc<Group>,
-        intake: Arc<LeaderQueue>,
-        leading: ReadRounds,
-        rivals: Arc<CampaignTrigger>,
-        (takeover, check): (mpsc::Sender<NodeId>, ValidatorFactory),
+        leader_queue: Arc<LeaderQueue>,
+        leader_reads: ReadRounds,
+        campaign_trigger: Arc<CampaignTrigger>,
+        (leader_transfer_tx, new_validator): (mpsc::Sender<NodeId>, ValidatorFactory),
     ) -> Self {
         let limit = group.config.limits.snapshot_bytes;
         Self {
             group,
-            intake,
-            leading,
-            rivals,
-            takeover,
-            receiver: Arc::new(Mutex::new(SnapshotReceiver::new(limit, check))),
+            leader_queue,
+            leader_reads,
+            campaign_trigger,
+            leader_transfer_tx,
+            snapshot_receiver: Arc::new(Mutex::new(SnapshotReceiver::new(limit, new_validator))),
         }
     }
 
-    /// Answers whatever arrives; what is no request is refused.
+    /// Returns the encoded response to `request`. Malformed input gets a `Refused` response.
     pub(crate) async fn handle(&self, from: NodeId, request: &[u8]) -> Bytes {
         let response = match self.serve(from, request).await {
             Ok(response) => response,
@@ -62,19 +64,25 @@ impl PeerServer {
         let limit = self.group.config.limits.message_bytes;
         match PeerRequest::decode(request, limit)? {
             PeerRequest::Append(append) => self.append(from, append).await,
-            PeerRequest::Vote { vote, last } => self.vote(from, vote, last).await,
+            PeerRequest::Vote { vote, last_log_id } => self.vote(from, vote, last_log_id).await,
             PeerRequest::SnapshotBegin(begin) => self.begin_snapshot(from, begin).await,
             PeerRequest::SnapshotChunk(chunk) => {
-                let index = self.receiver.lock().await.chunk(from, chunk)?;
+                let index = self
+                    .snapshot_receiver
+                    .lock()
+                    .await
+                    .receive_chunk(from, chunk)?;
                 Ok(PeerResponse::SnapshotNext { index })
             }
-            PeerRequest::SnapshotFinish { transfer } => self.install(from, transfer).await,
+            PeerRequest::SnapshotFinish { transfer_id } => {
+                self.install_snapshot(from, transfer_id).await
+            }
             PeerRequest::Propose { request } => self.propose(&request).await,
             PeerRequest::ReadIndex => {
-                let applied = self.leading.join().await?;
-                Ok(PeerResponse::ReadIndex { applied })
+                let read_index = self.leader_reads.join().await?;
+                Ok(PeerResponse::ReadIndex { read_index })
             }
-            PeerRequest::TakeOver => self.take_over(from),
+            PeerRequest::TransferLeadership => self.accept_leadership(from),
         }
     }
 
@@ -82,25 +90,25 @@ impl PeerServer {
         check::check_append(from, &append)?;
         let request = AppendEntriesRequest::<TypeConfig> {
             vote: append.vote.into(),
-            prev_log_id: append.previous.map(LogId::from),
+            prev_log_id: append.prev_log_id.map(LogId::from),
             entries: append
                 .entries
                 .into_iter()
                 .map(|entry| entry.into_entry())
                 .collect(),
-            leader_commit: append.committed.map(LogId::from),
+            leader_commit: append.leader_commit.map(LogId::from),
         };
-        let appended = self.group.raft.append_entries(request).await;
-        if let Ok(AppendEntriesResponse::Success | AppendEntriesResponse::Conflict) = appended {
-            self.rivals.note_leader();
+        let result = self.group.raft.append_entries(request).await;
+        if let Ok(AppendEntriesResponse::Success | AppendEntriesResponse::Conflict) = result {
+            self.campaign_trigger.record_leader_contact();
         }
-        match appended {
+        match result {
             Ok(AppendEntriesResponse::Success) => Ok(PeerResponse::Appended),
             Ok(AppendEntriesResponse::Conflict) => Ok(PeerResponse::Conflict),
             Ok(AppendEntriesResponse::HigherVote(vote)) => {
                 Ok(PeerResponse::HigherVote(WireVote::from(&vote)))
             }
-            // A follower takes all entries or none.
+            // openraft never returns `PartialSuccess` here: a follower appends all entries or none.
             Ok(AppendEntriesResponse::PartialSuccess(_)) | Err(_) => Err(Refusal::Stopped),
         }
     }
@@ -109,24 +117,24 @@ impl PeerServer {
         &self,
         from: NodeId,
         vote: WireVote,
-        last: Option<WireLogId>,
+        last_log_id: Option<WireLogId>,
     ) -> Result<PeerResponse, Refusal> {
         check::check_candidate(from, vote)?;
-        let (candidate, last) = (Vote::from(vote), last.map(LogId::from));
-        let request = VoteRequest::new(candidate, last);
-        let answer = self
+        let (candidate, last_log_id) = (Vote::from(vote), last_log_id.map(LogId::from));
+        let request = VoteRequest::new(candidate, last_log_id);
+        let response = self
             .group
             .raft
             .vote(request)
             .await
             .map_err(|_| Refusal::Stopped)?;
-        if !answer.vote_granted && last < answer.last_log_id {
-            self.rivals.note_refused(candidate);
+        if !response.vote_granted && last_log_id < response.last_log_id {
+            self.campaign_trigger.record_rejected_candidate(candidate);
         }
         Ok(PeerResponse::Voted {
-            vote: WireVote::from(&answer.vote),
-            granted: answer.vote_granted,
-            last: answer.last_log_id.as_ref().map(WireLogId::from),
+            vote: WireVote::from(&response.vote),
+            granted: response.vote_granted,
+            last_log_id: response.last_log_id.as_ref().map(WireLogId::from),
         })
     }
 
@@ -135,43 +143,48 @@ impl PeerServer {
         from: NodeId,
         begin: SnapshotBegin,
     ) -> Result<PeerResponse, Refusal> {
-        let known = self.group.raft.server_metrics().borrow().vote;
-        if known > Vote::from(begin.vote) {
-            // Told at the start rather than after the whole transfer.
-            let vote = WireVote::from(&known);
+        let current_vote = self.group.raft.server_metrics().borrow().vote;
+        if current_vote > Vote::from(begin.vote) {
+            // Reject a stale leader now rather than after the whole transfer.
+            let vote = WireVote::from(&current_vote);
             return Ok(PeerResponse::SnapshotInstalled { vote });
         }
-        let mut receiver = self.receiver.lock().await;
-        match receiver.installed(from, begin.transfer) {
+        let mut snapshot_receiver = self.snapshot_receiver.lock().await;
+        match snapshot_receiver.installed_vote(from, begin.transfer_id) {
             Some(vote) => Ok(PeerResponse::SnapshotInstalled { vote }),
             None => {
-                let index = receiver.begin(from, begin)?;
+                let index = snapshot_receiver.begin(from, begin)?;
                 Ok(PeerResponse::SnapshotNext { index })
             }
         }
     }
 
-    /// The receiver stays locked: a repeated call waits for the first one.
-    async fn install(&self, from: NodeId, transfer: u64) -> Result<PeerResponse, Refusal> {
-        let mut receiver = Arc::clone(&self.receiver).lock_owned().await;
-        if let Some(vote) = receiver.installed(from, transfer) {
+    /// Holds the receiver's lock throughout, so that a retry waits for the first call.
+    async fn install_snapshot(
+        &self,
+        from: NodeId,
+        transfer_id: u64,
+    ) -> Result<PeerResponse, Refusal> {
+        let mut snapshot_receiver = Arc::clone(&self.snapshot_receiver).lock_owned().await;
+        if let Some(vote) = snapshot_receiver.installed_vote(from, transfer_id) {
             return Ok(PeerResponse::SnapshotInstalled { vote });
         }
-        let received = receiver.finish(from, transfer)?;
+        let received = snapshot_receiver.finish(from, transfer_id)?;
         let snapshot = Snapshot::<TypeConfig> {
             meta: received.meta,
             snapshot: Box::new(received.file),
         };
-        let (raft, rivals) = (self.group.raft.clone(), Arc::clone(&self.rivals));
+        let (raft, campaign_trigger) =
+            (self.group.raft.clone(), Arc::clone(&self.campaign_trigger));
         // Installing may outlast the call. A task finishes it even if the call is cancelled, so
         // that the leader's retry finds the result instead of sending the snapshot again.
         let installation = crate::spawn(async move {
-            let installed = raft.install_full_snapshot(received.vote, snapshot).await;
-            let vote = installed.map_err(|_| Refusal::Stopped)?.vote;
-            // A later vote than the sender's means that openraft refused.
+            let result = raft.install_full_snapshot(received.vote, snapshot).await;
+            let vote = result.map_err(|_| Refusal::Stopped)?.vote;
+            // A vote higher than the sender's means that openraft rejected the snapshot.
             if vote <= received.vote {
-                rivals.note_leader();
-                receiver.note_installed(from, transfer, WireVote::from(&vote));
+                campaign_trigger.record_leader_contact();
+                snapshot_receiver.record_installed(from, transfer_id, WireVote::from(&vote));
             }
             let vote = WireVote::from(&vote);
             Ok(PeerResponse::SnapshotInstalled { vote })
@@ -179,19 +192,20 @@ impl PeerServer {
         installation.await.map_err(|_| Refusal::Stopped)?
     }
 
-    /// Only a leader gives its lead away.
-    fn take_over(&self, from: NodeId) -> Result<PeerResponse, Refusal> {
+    /// Starts a leader transfer to this node. Only the current leader may request one.
+    fn accept_leadership(&self, from: NodeId) -> Result<PeerResponse, Refusal> {
         let leader = self.group.leader();
         if leader != Some(from) {
             let leader = leader.map(NodeId::get);
             return Err(Refusal::NotLeader { leader });
         }
-        // Full means that it is being done.
-        let _ = self.takeover.try_send(from);
-        Ok(PeerResponse::TakingOver)
+        // A full channel means that a transfer is already pending.
+        let _ = self.leader_transfer_tx.try_send(from);
+        Ok(PeerResponse::LeadershipTransferStarted)
     }
 
-    /// A core speaks for itself and for the replicants that follow it.
+    /// Queues a proposal. Its origin need not be the sender: peers also relay requests from nodes
+    /// outside the Raft group.
     async fn propose(&self, bytes: &[u8]) -> Result<PeerResponse, Refusal> {
         if bytes.len() > MAX_REQUEST_BYTES {
             return Err(Refusal::TooLarge {
@@ -200,10 +214,10 @@ impl PeerServer {
             });
         }
         let request = wire::decode_request(bytes)?;
-        // The caller asks again after that time; its retry joins this request.
-        let answer = self.intake.submit(request, Some(bytes.len()));
-        let answer = tokio::time::timeout(self.group.call_timeout(), answer).await;
-        let outcome = answer.map_err(|_| Refusal::NoQuorum)??;
+        // The caller retries after `call_timeout`, and its retry joins the queued request.
+        let submission = self.leader_queue.submit(request, Some(bytes.len()));
+        let result = tokio::time::timeout(self.group.call_timeout(), submission).await;
+        let outcome = result.map_err(|_| Refusal::NoQuorum)??;
         Ok(PeerResponse::Proposed {
             outcome: wire::encode_outcome(&outcome),
         })

@@ -1,3 +1,5 @@
+//! Tests of the Raft RPC server: a single follower receives hand-built snapshot and vote requests.
+
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::time::Duration;
@@ -15,137 +17,141 @@ use crate::state::core::Core;
 use crate::{CoreConfig, MemoryNetwork, NoObserver, SystemClock};
 
 const SENDER: NodeId = NodeId::new(2);
-const LIMIT: usize = 1 << 20;
+const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 fn vote(term: u64) -> WireVote {
     WireVote {
         term,
-        node: Some(SENDER.get()),
+        voted_for: Some(SENDER.get()),
         committed: true,
     }
 }
 
-async fn follower() -> Core {
+async fn start_follower() -> Core {
     let node = NodeId::new(1);
     let config = CoreConfig::new(node, Incarnation::new(1), 0);
     let link = MemoryNetwork::default().link(node);
     let engine = Arc::new(MemoryEngine::new());
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
-    let started = Core::start(config, engine, IoMode::Thread, link, clock, observer);
-    started.await.unwrap()
+    let starting = Core::start(config, engine, IoMode::Thread, link, clock, observer);
+    starting.await.unwrap()
 }
 
-async fn ask(core: &Core, request: PeerRequest) -> PeerResponse {
-    let answer = core.handle(SENDER, request.encode()).await;
-    PeerResponse::decode(&answer, LIMIT).unwrap()
+async fn call(core: &Core, request: PeerRequest) -> PeerResponse {
+    let response = core.handle(SENDER, request.encode()).await;
+    PeerResponse::decode(&response, MAX_MESSAGE_BYTES).unwrap()
 }
 
-/// An empty state, which is the one before all commands.
-fn snapshot() -> (Vec<Bytes>, SnapshotBegin) {
-    let mut image = ClusterState::new(0).image();
-    let chunks: Vec<Bytes> = std::iter::from_fn(|| image.next_chunk())
+/// Returns the chunks and the opening message for a snapshot of the initial, empty state.
+fn empty_snapshot() -> (Vec<Bytes>, SnapshotBegin) {
+    let mut encoder = ClusterState::new(0).snapshot();
+    let chunks: Vec<Bytes> = std::iter::from_fn(|| encoder.next_chunk())
         .map(Bytes::from)
         .collect();
     let file = SnapshotFile::from_chunks(chunks.clone());
-    let first = WireLogId { term: 5, index: 0 };
+    let first_log_id = WireLogId { term: 5, index: 0 };
     let begin = SnapshotBegin {
-        transfer: 1,
+        transfer_id: 1,
         vote: vote(5),
         meta: WireSnapshotMeta {
-            last: Some(first),
-            membership_id: Some(first),
+            last_log_id: Some(first_log_id),
+            membership_log_id: Some(first_log_id),
             membership: WireMembership {
                 configs: vec![vec![1, 2]],
                 nodes: vec![1, 2],
             },
-            id: String::from("s"),
+            snapshot_id: String::from("s"),
         },
-        chunks: chunks.len() as u64,
-        bytes: file.bytes(),
+        chunk_count: chunks.len() as u64,
+        total_bytes: file.total_bytes(),
         digest: file.digest(),
     };
     (chunks, begin)
 }
 
-async fn send_but_for_the_end(core: &Core) {
-    let (chunks, begin) = snapshot();
-    let began = ask(core, PeerRequest::SnapshotBegin(begin)).await;
-    assert_eq!(began, PeerResponse::SnapshotNext { index: 0 });
+async fn send_snapshot_without_finish(core: &Core) {
+    let (chunks, begin) = empty_snapshot();
+    let response = call(core, PeerRequest::SnapshotBegin(begin)).await;
+    assert_eq!(response, PeerResponse::SnapshotNext { index: 0 });
     for (index, bytes) in (0..).zip(chunks) {
         let chunk = SnapshotChunk {
-            transfer: 1,
+            transfer_id: 1,
             index,
             bytes: bytes.to_vec(),
         };
-        let next = ask(core, PeerRequest::SnapshotChunk(chunk)).await;
-        assert_eq!(next, PeerResponse::SnapshotNext { index: index + 1 });
+        let response = call(core, PeerRequest::SnapshotChunk(chunk)).await;
+        assert_eq!(response, PeerResponse::SnapshotNext { index: index + 1 });
     }
 }
 
-const FINISH: PeerRequest = PeerRequest::SnapshotFinish { transfer: 1 };
+const FINISH: PeerRequest = PeerRequest::SnapshotFinish { transfer_id: 1 };
 
 #[tokio::test]
-async fn an_installed_snapshot_is_told_again() {
-    let core = follower().await;
-    send_but_for_the_end(&core).await;
+async fn repeated_finish_reports_snapshot_installed() {
+    let core = start_follower().await;
+    send_snapshot_without_finish(&core).await;
     let installed = PeerResponse::SnapshotInstalled { vote: vote(5) };
-    assert_eq!(ask(&core, FINISH).await, installed);
-    assert_eq!(ask(&core, FINISH).await, installed);
+    assert_eq!(call(&core, FINISH).await, installed);
+    assert_eq!(call(&core, FINISH).await, installed);
     core.shutdown().await;
 }
 
-/// A later leader spoke in the meantime. Its vote is the answer, and the sender
-/// must not hear later that the snapshot was installed.
+/// A newer leader appears during the transfer. The response carries its vote, and a retry must not
+/// report the snapshot as installed.
 #[tokio::test]
-async fn a_snapshot_that_openraft_refused_is_not_told_to_be_installed() {
-    let core = follower().await;
-    send_but_for_the_end(&core).await;
+async fn rejected_snapshot_is_not_reported_as_installed() {
+    let core = start_follower().await;
+    send_snapshot_without_finish(&core).await;
     let heartbeat = Append {
         vote: vote(6),
-        previous: None,
+        prev_log_id: None,
         entries: Vec::new(),
-        committed: None,
+        leader_commit: None,
     };
-    let heard = ask(&core, PeerRequest::Append(heartbeat)).await;
-    assert_eq!(heard, PeerResponse::Appended);
-    let refused = PeerResponse::SnapshotInstalled { vote: vote(6) };
-    assert_eq!(ask(&core, FINISH).await, refused);
-    let again = ask(&core, FINISH).await;
-    let unknown = matches!(again, PeerResponse::Refused(Refusal::Transfer { .. }));
-    assert!(unknown, "{again:?}");
+    let response = call(&core, PeerRequest::Append(heartbeat)).await;
+    assert_eq!(response, PeerResponse::Appended);
+    let higher_vote_response = PeerResponse::SnapshotInstalled { vote: vote(6) };
+    assert_eq!(call(&core, FINISH).await, higher_vote_response);
+    let retry_response = call(&core, FINISH).await;
+    let is_unknown_transfer = matches!(
+        retry_response,
+        PeerResponse::Refused(Refusal::SnapshotTransfer { .. })
+    );
+    assert!(is_unknown_transfer, "{retry_response:?}");
     assert_eq!(core.metrics().snapshot, None);
     core.shutdown().await;
 }
 
-/// Under a term that its own clock would reach in days.
+/// The candidate's term is so high that ordinary election timeouts would need days to reach it.
 #[tokio::test]
-async fn a_core_that_refuses_a_candidate_with_less_stands_itself() {
+async fn follower_campaigns_after_rejecting_candidate_with_shorter_log() {
     const TERM: u64 = 1_000_000;
-    let core = follower().await;
-    send_but_for_the_end(&core).await;
+    let core = start_follower().await;
+    send_snapshot_without_finish(&core).await;
     assert!(matches!(
-        ask(&core, FINISH).await,
+        call(&core, FINISH).await,
         PeerResponse::SnapshotInstalled { .. }
     ));
-    let candidacy = PeerRequest::Vote {
+    let vote_request = PeerRequest::Vote {
         vote: WireVote {
             committed: false,
             ..vote(TERM)
         },
-        last: None,
+        last_log_id: None,
     };
-    let stands = async {
-        // Refused for another reason at first: a leader was heard.
+    let campaign_started = async {
+        // Repeat the request: at first the snapshot sender's leader lease is still valid.
         while core.metrics().term <= TERM {
-            let PeerResponse::Voted { granted, .. } = ask(&core, candidacy.clone()).await else {
-                panic!("a vote is answered with a vote");
+            let PeerResponse::Voted { granted, .. } = call(&core, vote_request.clone()).await
+            else {
+                panic!("expected a vote response");
             };
             assert!(!granted);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), stands)
+    tokio::time::timeout(Duration::from_secs(30), campaign_started)
         .await
-        .expect("it leaves the candidate to itself");
+        .expect("the follower should start its own election");
     core.shutdown().await;
 }

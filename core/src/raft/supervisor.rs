@@ -1,4 +1,4 @@
-//! Why a core cannot go on.
+//! Supervises a Raft replica's background tasks and reports the first fatal error.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use tokio::sync::watch;
 
 use crate::raft::group::Group;
 
-/// The first thing that failed beyond repair. The node has to stop with it:
-/// a Raft node that guesses is worse than a dead one.
+/// The first unrecoverable error of a replica. The node must stop, because continuing from an
+/// unknown state could violate Raft's guarantees.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CoreFailure {
-    /// Names the file, the operation and the cause.
+    /// A storage error. The message names the file, the operation and the cause.
     #[error("{0}")]
     Store(String),
     #[error("the Raft group failed: {0}")]
     Raft(String),
-    #[error("the task `{0}` ended before the node was stopped")]
+    #[error("task `{0}` exited unexpectedly")]
     Task(&'static str),
 }
 
-/// Owns a core's tasks: notices when one fails and joins them all at the end.
+/// Owns a replica's tasks: detects when one exits early and joins them all at shutdown.
 pub(crate) struct Supervisor {
     group: Arc<Group>,
     health: StoreHealth,
@@ -66,31 +66,31 @@ impl Supervisor {
         let mut running: FuturesUnordered<_> = tasks
             .into_iter()
             .map(|(name, task)| async move {
-                // Whether it panicked or returned: it should be running.
+                // Returning early is as much a failure as panicking.
                 let _ = task.await;
                 name
             })
             .collect();
-        let first = tokio::select! {
+        let first_failure = tokio::select! {
             biased;
             () = stop.stopped() => None,
             error = health.failed() => Some(CoreFailure::Store(error.to_string())),
-            fatal = raft_failure(&group) => Some(match health.error() {
+            fatal = wait_for_raft_failure(&group) => Some(match health.error() {
                 Some(error) => CoreFailure::Store(error.to_string()),
                 None => CoreFailure::Raft(fatal),
             }),
             Some(name) = running.next() => Some(CoreFailure::Task(name)),
         };
-        if first.is_some() && !group.is_stopping() {
-            failure.send_replace(first);
+        if first_failure.is_some() && !group.is_stopping() {
+            failure.send_replace(first_failure);
         }
         stop.stopped().await;
         while running.next().await.is_some() {}
     }
 }
 
-/// Waits until the Raft task ends.
-async fn raft_failure(group: &Group) -> String {
+/// Waits until openraft's main task ends and returns the reason.
+async fn wait_for_raft_failure(group: &Group) -> String {
     let mut metrics = group.raft.metrics();
     loop {
         match &metrics.borrow_and_update().running_state {
@@ -99,7 +99,7 @@ async fn raft_failure(group: &Group) -> String {
             Err(fatal @ (Fatal::Panicked | Fatal::Stopped)) => return fatal.to_string(),
         }
         if metrics.changed().await.is_err() {
-            return String::from("its task panicked");
+            return String::from("the Raft task panicked");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The types that openraft is instantiated with.
+//! The openraft type configuration, and aliases for openraft's generic types.
 
 use openraft::impls::OneshotResponder;
 use openraft::{EmptyNode, Entry, RaftTypeConfig, ServerState, TokioInstant};
@@ -11,8 +11,8 @@ use crate::runtime::RaftRuntime;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
-/// What applying one entry answers: one outcome a request of its batch, none
-/// for an entry that is no batch.
+/// The result of applying one log entry: one outcome per request in its batch. Empty for blank and
+/// membership entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcomes(pub Vec<RequestOutcome>);
 
@@ -24,12 +24,12 @@ pub(crate) type RaftState = openraft::RaftState<u64, EmptyNode, TokioInstant>;
 pub(crate) type RaftMetrics = openraft::RaftMetrics<u64, EmptyNode>;
 pub(crate) type ServerMetrics = openraft::metrics::RaftServerMetrics<u64, EmptyNode>;
 
-/// Who leads, as far as a node knows. openraft names the holder of the vote,
-/// which a leader still is after it removed itself and stepped down.
-pub(crate) fn leader_of(metrics: &ServerMetrics) -> Option<u64> {
-    let is_me = metrics.current_leader == Some(metrics.id);
+/// The current leader, as far as this node knows. openraft reports the holder of the vote, even if
+/// that is this node and it has stepped down after removing itself; that case yields `None`.
+pub(crate) fn current_leader(metrics: &ServerMetrics) -> Option<u64> {
+    let is_self = metrics.current_leader == Some(metrics.id);
     let leader = metrics.current_leader;
-    leader.filter(|_| !is_me || metrics.state == ServerState::Leader)
+    leader.filter(|_| !is_self || metrics.state == ServerState::Leader)
 }
 
 impl RaftTypeConfig for TypeConfig {

@@ -1,4 +1,5 @@
-//! What operators ask about sessions that the cluster keeps.
+//! Lists persistent sessions for the admin API, counting each session's backlog in the message log
+//! as far as time allows.
 
 use std::time::Duration;
 
@@ -10,105 +11,120 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::state::SessionsSnapshot;
 use tokio::time::Instant;
 
-use crate::api::control::{ControlService, MOST_CLIENTS, undecided};
+use crate::api::control::{ControlService, MAX_CLIENTS_PER_RESPONSE, unavailable};
 use crate::message_log::{FilterSet, Shard};
 
-/// Of one session.
-const MOST_FILTERS: usize = 1_000;
-/// For all whose messages are counted, as long as there is time.
-const COUNT: Duration = Duration::from_millis(300);
-/// Of one session and one shard.
-const MOST_COUNTED: usize = 10_000;
-/// Those are looked at for whom the log has the most since they were there, for them or for others.
-const CANDIDATES: usize = 1_000;
-/// What was changed a moment ago is to be seen. Without a leader, what this core knows will do.
-const CONFIRM: Duration = Duration::from_millis(500);
+/// The most topic filters reported for a session.
+const MAX_FILTERS: usize = 1_000;
+/// Time allowed for counting the backlogs of all listed sessions together.
+const COUNT_TIME_LIMIT: Duration = Duration::from_millis(300);
+/// Per session and shard.
+const MAX_COUNTED_MESSAGES: usize = 10_000;
+/// When ordering by backlog, this many sessions with the highest lag are examined. Lag counts all
+/// messages after a session's cursors, whether they match or not.
+const BACKLOG_CANDIDATES: usize = 1_000;
+/// Timeout for the linearizable read that makes recent changes visible. If it fails, this core's
+/// local state is used.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(crate) enum ListedSession {
-    From(String),
-    Neediest,
+pub(crate) enum SessionOrder {
+    /// In client ID order, starting at the given ID.
+    ByClientIdFrom(String),
+    /// Highest lag first, and sessions with an empty backlog last.
+    ByBacklog,
 }
 
 pub(crate) async fn list(
     control: &ControlService,
-    listed: ListedSession,
+    order: SessionOrder,
     limit: u32,
 ) -> Result<SessionReports, ControlRefusal> {
-    let limit = limit.min(MOST_CLIENTS) as usize;
+    let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
     let shards = control.shards.all();
-    let held: Vec<_> = shards.iter().map(Shard::held).collect();
-    let _ = control.core.read_within(CONFIRM, |_| ()).await;
-    let kept = control.core.read_stale(|state| state.kept_sessions());
-    let (sessions, known) = (kept.value, kept.revision);
-    let is_by_need = matches!(listed, ListedSession::Neediest);
-    // There may be a million of them.
-    let found = tokio::task::spawn_blocking(move || {
-        let clients = match listed {
-            // No client has the id that is empty.
-            ListedSession::From(from) => sessions.clients_from(ClientId::new(from).ok(), limit),
-            ListedSession::Neediest => sessions.neediest(&held, limit.max(CANDIDATES)),
+    let retained: Vec<_> = shards.iter().map(Shard::retained).collect();
+    let _ = control.core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
+    let snapshot = control.core.read_stale(|state| state.sessions_snapshot());
+    let (sessions, revision) = (snapshot.value, snapshot.revision);
+    let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
+    // Off the async runtime, as there may be a million sessions.
+    let task = tokio::task::spawn_blocking(move || {
+        let clients = match order {
+            // An empty string is not a valid client ID, and so starts at the first session.
+            SessionOrder::ByClientIdFrom(from) => {
+                sessions.clients_from(ClientId::new(from).ok(), limit)
+            }
+            SessionOrder::ByBacklog => {
+                sessions.most_lagging(&retained, limit.max(BACKLOG_CANDIDATES))
+            }
         };
-        let most_filters = if limit == 1 && !is_by_need {
-            MOST_FILTERS
+        let max_filters = if limit == 1 && !is_by_backlog {
+            MAX_FILTERS
         } else {
             0
         };
         let reports = clients.iter();
-        let reports = reports.filter_map(|client| sessions.report(client, &held, most_filters));
+        let reports = reports.filter_map(|client| sessions.report(client, &retained, max_filters));
         let reports = SessionReports {
             sessions: reports.collect(),
             total: sessions.count() as u64,
         };
         (reports, sessions)
     });
-    let (mut found, sessions) = found.await.map_err(undecided)?;
-    let until = Instant::now() + COUNT;
-    for session in &mut found.sessions {
-        if Instant::now() >= until {
+    let (mut listing, sessions) = task.await.map_err(unavailable)?;
+    let deadline = Instant::now() + COUNT_TIME_LIMIT;
+    for session in &mut listing.sessions {
+        if Instant::now() >= deadline {
             break;
         }
-        session.waiting = count(&shards, &sessions, &session.client, (known, until)).await;
+        session.backlog =
+            count_backlog(&shards, &sessions, &session.client, (revision, deadline)).await;
     }
-    if is_by_need {
-        // Nothing is kept for those whom nothing waits for.
-        let has_none = |session: &SessionReport| {
-            let waiting = session.waiting.as_ref();
-            waiting.is_some_and(|waiting| waiting.is_all && waiting.messages == 0)
+    if is_by_backlog {
+        // A session can lag far behind without any matching messages. Move those to the end.
+        let has_empty_backlog = |session: &SessionReport| {
+            let backlog = session.backlog.as_ref();
+            backlog.is_some_and(|backlog| backlog.complete && backlog.messages == 0)
         };
-        found.sessions.sort_by_key(has_none);
-        found.sessions.truncate(limit);
+        listing.sessions.sort_by_key(has_empty_backlog);
+        listing.sessions.truncate(limit);
     }
     control.core.read_stale(|state| {
-        for session in found.sessions.iter_mut().filter(|it| it.ends.is_none()) {
+        for session in listing
+            .sessions
+            .iter_mut()
+            .filter(|session| session.expires.is_none())
+        {
             session.node = state.owner(&session.client).map(|owner| owner.node);
         }
     });
-    Ok(found)
+    Ok(listing)
 }
 
-/// What the log has for a client. Nobody knows if it cannot be read.
-async fn count(
+/// Counts the messages that the log holds for a session. Returns `None` if that cannot be
+/// determined.
+async fn count_backlog(
     shards: &[Shard],
     sessions: &SessionsSnapshot,
     client: &ClientId,
-    (known, until): (Revision, Instant),
+    (revision, deadline): (Revision, Instant),
 ) -> Option<SessionBacklog> {
-    let mut sum = SessionBacklog {
+    let mut total = SessionBacklog {
         messages: 0,
         bytes: 0,
-        is_all: true,
+        complete: true,
     };
-    let Some(need) = sessions.need_of(client, shards.len()) else {
-        return client.to_group().is_none().then_some(sum);
+    let Some(need) = sessions.retention_need(client, shards.len()) else {
+        return client.to_group().is_none().then_some(total);
     };
-    let mut wanted = FilterSet::since(&need.filters);
-    for (shard, next) in shards.iter().zip(need.next) {
-        let (held, bounds) = (shard.held(), (MOST_COUNTED, until));
-        let counted = shard.count(next.max(held.start), known, &mut wanted, bounds);
-        let (waiting, next) = counted.await.ok()?;
-        sum.messages += waiting.len() as u64;
-        sum.bytes += waiting.iter().map(|it| it.bytes).sum::<u64>();
-        sum.is_all &= next >= held.end;
+    let mut filters = FilterSet::from_revisions(&need.filters);
+    for (shard, cursor) in shards.iter().zip(need.next) {
+        let (retained, limits) = (shard.retained(), (MAX_COUNTED_MESSAGES, deadline));
+        let counted =
+            shard.scan_backlog(cursor.max(retained.start), revision, &mut filters, limits);
+        let (backlog, scanned_to) = counted.await.ok()?;
+        total.messages += backlog.len() as u64;
+        total.bytes += backlog.iter().map(|message| message.bytes).sum::<u64>();
+        total.complete &= scanned_to >= retained.end;
     }
-    Some(sum)
+    Some(total)
 }

@@ -1,5 +1,5 @@
-//! The leader's part in what clients have left whose node has died: it has another one publish
-//! their wills, and ends their sessions in time.
+//! The leader's task that expires persistent sessions and assigns due will messages, such as those
+//! of a failed node's clients, to live nodes for publishing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,38 +11,42 @@ use quorate_model::state::reply::Reply;
 use crate::api::control::ControlService;
 use crate::metrics::Role;
 
-const LOOK: Duration = Duration::from_millis(500);
-/// Between two offers: each may be some megabyte for the node that gets it.
-const PAUSE: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Paces the offers, each of which can send megabytes of wills to a node.
+const OFFER_INTERVAL: Duration = Duration::from_millis(50);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Tells one node after the other of what is due, so that the work is spread. Who does not
-/// act on it in time is passed over.
-pub(crate) async fn offer(control: Arc<ControlService>) {
-    let mut turn = 0;
+/// Offers due wills to the serving nodes in round-robin order, to spread the work. Wills that a
+/// node does not publish in time are offered again.
+pub(crate) async fn run(control: Arc<ControlService>) {
+    let mut round = 0;
     loop {
-        tokio::time::sleep(LOOK).await;
-        if has_ended_sessions(&control)
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if has_expired_sessions(&control)
             && let Err(error) = control
                 .core
-                .propose_within(Command::EndSessions, COMMIT_TIMEOUT)
+                .propose_with_timeout(Command::ExpireSessions, COMMIT_TIMEOUT)
                 .await
         {
-            tracing::warn!(%error, "sessions whose time is over are kept for now");
+            tracing::warn!(%error, "failed to expire sessions; will retry");
         }
-        while let Some(to) = next_heir(&control, turn) {
-            turn += 1;
-            tokio::time::sleep(PAUSE).await;
-            let command = Command::OfferWills { to };
-            match control.core.propose_within(command, COMMIT_TIMEOUT).await {
+        while let Some(node) = next_publisher(&control, round) {
+            round += 1;
+            tokio::time::sleep(OFFER_INTERVAL).await;
+            let command = Command::OfferWills { to: node };
+            match control
+                .core
+                .propose_with_timeout(command, COMMIT_TIMEOUT)
+                .await
+            {
                 Ok(committed) => {
                     if let Reply::Rejected(rejection) = committed.reply {
-                        tracing::debug!(%to, %rejection, "a node takes no wills");
+                        tracing::debug!(%node, %rejection, "will offer rejected");
                         break;
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the wills of a dead node's clients are not published yet");
+                    tracing::warn!(%error, "failed to assign due will messages to a node; will retry");
                     break;
                 }
             }
@@ -50,30 +54,31 @@ pub(crate) async fn offer(control: Arc<ControlService>) {
     }
 }
 
-fn has_ended_sessions(control: &ControlService) -> bool {
+fn has_expired_sessions(control: &ControlService) -> bool {
     let now = control.core.entry_time();
-    let leads = control.core.metrics().role == Role::Leader;
-    leads
+    let is_leader = control.core.metrics().role == Role::Leader;
+    is_leader
         && control
             .core
-            .read_stale(|state| state.has_ended_sessions(now))
+            .read_stale(|state| state.has_expired_sessions(now))
             .value
 }
 
-/// Who is to publish wills now; none if there is nothing to publish, or nobody to do it.
-fn next_heir(control: &ControlService, turn: usize) -> Option<NodeId> {
+/// The node to offer wills to. `None` if this core is not the leader, no wills are due, or no node
+/// serves clients.
+fn next_publisher(control: &ControlService, round: usize) -> Option<NodeId> {
     if control.core.metrics().role != Role::Leader {
         return None;
     }
     let now = control.core.entry_time();
-    let heir = control.core.read_stale(|state| {
+    let publisher = control.core.read_stale(|state| {
         if !state.has_due_wills(now) {
             return None;
         }
         let members = state.view().members();
         let serving = members.filter(|member| member.is_up() && member.roles.is_replicant());
         let serving: Vec<NodeId> = serving.map(|member| member.id).collect();
-        serving.get(turn % serving.len().max(1)).copied()
+        serving.get(round % serving.len().max(1)).copied()
     });
-    heir.value
+    publisher.value
 }

@@ -1,4 +1,4 @@
-//! The only source of the time that goes into entries.
+//! The wall clock from which the leader takes the timestamps of Raft entries.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,27 +6,27 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::ids::Timestamp;
 
-/// Wall-clock time for entries: it reaches every node as data, decides no
-/// lease and may jump.
+/// A source of wall-clock time. The time is replicated as data in each entry. It may jump, so it is
+/// never used for leases.
 pub trait WallClock: Send + Sync + 'static {
     fn now(&self) -> Timestamp;
 
-    /// Returns when it knows the time.
+    /// Resolves once `now` returns a meaningful time.
     fn ready(&self) -> BoxFuture<'static, ()> {
         std::future::ready(()).boxed()
     }
 }
 
-/// The clock of the machine.
+/// The operating system's clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
 impl WallClock for SystemClock {
     fn now(&self) -> Timestamp {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        // A clock set before 1970 is wrong, and that is no reason to stop.
-        Timestamp::new(since.map_or(0, |since| {
-            u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+        // Treat a clock set before 1970 as zero rather than failing.
+        Timestamp::new(since_epoch.map_or(0, |elapsed| {
+            u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
         }))
     }
 }

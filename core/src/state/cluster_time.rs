@@ -1,7 +1,7 @@
-//! The time that goes into entries: what most cores say it is.
+//! A wall clock for Raft entries that follows the majority of the voters' clocks.
 //!
-//! A machine's clock may be days ahead. If its core led and were believed, sessions, tokens and
-//! retained messages would be over too early, and nothing would bring them back.
+//! One machine's clock may be days ahead. If it became leader and its clock were trusted, sessions,
+//! tokens and retained messages would expire early, irreversibly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,48 +14,51 @@ use quorate_transport::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::api::control::{ControlService, REPORT_TIMEOUT, ask};
+use crate::api::control::{ControlService, REPORT_TIMEOUT, call};
 use crate::config::millis;
 use crate::state::clock::WallClock;
 
-/// How far a clock is off by then that was right the last time is not worth a word.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+/// Clock drift over this interval is negligible.
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct ClusterTime {
-    /// What they said, and when. From then on it goes by this machine's monotonic clock.
-    agreed: watch::Sender<Option<Heard>>,
+    /// The most recently agreed time. Between syncs it advances with the local monotonic clock.
+    agreed: watch::Sender<Option<ClockSample>>,
 }
 
-/// What a clock has said, and when.
-type Heard = (Instant, Timestamp);
+/// A wall-clock reading and the local instant at which it was taken.
+type ClockSample = (Instant, Timestamp);
 
 impl ClusterTime {
-    /// Who forms a cluster sets its time until others can be asked. In one that has some, nothing is
-    /// decided before that.
-    pub(crate) fn new(first: Option<Timestamp>) -> Self {
+    /// A node that is creating a cluster passes its own time as `initial`. Other nodes pass `None`,
+    /// and write no entries as leader until a majority of the voters has reported the time.
+    pub(crate) fn new(initial: Option<Timestamp>) -> Self {
         Self {
-            agreed: watch::Sender::new(first.map(|time| (Instant::now(), time))),
+            agreed: watch::Sender::new(initial.map(|time| (Instant::now(), time))),
         }
     }
 
-    /// Asks the other voters again and again.
-    pub(crate) async fn follow(self: Arc<Self>, control: Arc<ControlService>) {
+    /// Polls the other voters' clocks periodically and updates the agreed time. Never returns.
+    pub(crate) async fn run(self: Arc<Self>, control: Arc<ControlService>) {
         let mut backoff = Backoff::default();
         loop {
             let voters = control.core.metrics().voters;
-            let others = voters.iter().filter(|voter| **voter != control.core.node());
-            let clocks = join_all(others.map(|voter| ask_time(&control, *voter))).await;
+            let other_voters = voters.iter().filter(|voter| **voter != control.core.node());
+            let samples = join_all(other_voters.map(|voter| fetch_time(&control, *voter))).await;
             let now = Instant::now();
-            let times = clocks.into_iter().flatten().map(|heard| at(now, heard));
+            let times = samples
+                .into_iter()
+                .flatten()
+                .map(|sample| extrapolate(now, sample));
             let mut times: Vec<Timestamp> = times.collect();
             times.push(control.clock.now());
-            let Some(time) = common(times, voters.len()) else {
+            let Some(time) = majority_time(times, voters.len()) else {
                 backoff.wait().await;
                 continue;
             };
             backoff.reset();
             self.agreed.send_replace(Some((now, time)));
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(SYNC_INTERVAL).await;
         }
     }
 }
@@ -63,41 +66,47 @@ impl ClusterTime {
 impl WallClock for ClusterTime {
     fn now(&self) -> Timestamp {
         let agreed = *self.agreed.borrow();
-        // A clock that says nothing is one that is behind: the state's time goes on all the same.
-        agreed.map_or_else(Timestamp::default, |heard| at(Instant::now(), heard))
+        // Before the first sync, report zero. This acts as a clock that is behind, which entry
+        // timestamps tolerate.
+        agreed.map_or_else(Timestamp::default, |sample| {
+            extrapolate(Instant::now(), sample)
+        })
     }
 
     fn ready(&self) -> BoxFuture<'static, ()> {
         let mut agreed = self.agreed.subscribe();
         async move {
-            // An error means the end of this life.
+            // Fails only if the clock was dropped, when this node's incarnation ends.
             let _ = agreed.wait_for(Option::is_some).await;
         }
         .boxed()
     }
 }
 
-fn at(now: Instant, (since, time): Heard) -> Timestamp {
-    time.plus_millis(millis(now.saturating_duration_since(since)))
+/// The time that the sampled clock shows at `now`.
+fn extrapolate(now: Instant, (sampled_at, time): ClockSample) -> Timestamp {
+    time.plus_millis(millis(now.saturating_duration_since(sampled_at)))
 }
 
-async fn ask_time(control: &ControlService, node: NodeId) -> Option<Heard> {
+async fn fetch_time(control: &ControlService, node: NodeId) -> Option<ClockSample> {
     let transport = control.transport.get()?;
-    match ask(transport, node, &ControlRequest::Time, REPORT_TIMEOUT).await {
+    match call(transport, node, &ControlRequest::Time, REPORT_TIMEOUT).await {
         Ok(ControlResponse::Time(time)) => Some((Instant::now(), time)),
         _ => None,
     }
 }
 
-/// None if most voters say nothing, or there are none yet. As long as most clocks are right, it is
-/// not ahead of all of them, whoever is silent: what ends late can still be ended.
-fn common(mut times: Vec<Timestamp>, voters: usize) -> Option<Timestamp> {
+/// Picks the median or an earlier time, or returns `None` unless a majority of the voters reported.
+/// If most clocks are correct, the result is never ahead of all the correct ones, whichever voters
+/// are missing. Erring early is safe: a late expiry still happens, but a premature one cannot be
+/// undone.
+fn majority_time(mut times: Vec<Timestamp>, voters: usize) -> Option<Timestamp> {
     times.sort_unstable();
     if voters == 0 || times.len() * 2 <= voters {
         return None;
     }
-    let (last, wrong) = (times.len() - 1, (voters - 1) / 2);
-    Some(times[(last / 2).min(last - wrong)])
+    let (last_index, max_faulty) = (times.len() - 1, (voters - 1) / 2);
+    Some(times[(last_index / 2).min(last_index - max_faulty)])
 }
 
 #[cfg(test)]
@@ -105,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_minority_of_clocks_decides_nothing() {
+    fn minority_of_wrong_clocks_is_ignored() {
         for (times, voters, expected) in [
             (&[7][..], 0, None),
             (&[7], 1, Some(7)),
@@ -120,7 +129,7 @@ mod tests {
         ] {
             let clocks = times.iter().copied().map(Timestamp::new).collect();
             assert_eq!(
-                common(clocks, voters),
+                majority_time(clocks, voters),
                 expected.map(Timestamp::new),
                 "{times:?}"
             );

@@ -1,4 +1,5 @@
-//! One core node: the Raft group of the cluster's state and everything that serves it.
+//! `Core`, this node's handle to the Raft group that replicates the cluster state. It offers
+//! proposals, reads and membership changes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,35 +29,35 @@ use crate::raft::read::reader;
 use crate::raft::read::reader::{Read, ReadError, Reader, Stale};
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState};
-use crate::raft::snapshot::receiver::check_cluster;
+use crate::raft::snapshot::receiver::cluster_state_validator;
 use crate::raft::supervisor::CoreFailure;
 use crate::state::clock::WallClock;
 use crate::state::machine;
 use crate::state::machine::ClusterMachine;
 use crate::state::observer::ApplyObserver;
 
-/// A handle to a running core; clones share it. Ends with [`Core::shutdown`].
+/// A cloneable handle to a running core (Raft member). Stop it with [`Core::shutdown`].
 pub struct Core {
     replica: Replica,
     reader: Arc<Reader>,
 }
 
-/// Why a core did not start.
+/// Why a core failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("the settings of the core contradict each other: {0}")]
+    #[error("invalid core configuration: {0}")]
     Config(String),
-    #[error("the Raft group did not start: {0}")]
+    #[error("failed to start the Raft group: {0}")]
     Raft(String),
-    #[error("the thread of the store did not start: {0}")]
+    #[error("failed to start the store's I/O thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
 impl Core {
-    /// Opens the store in `engine`, restores the state and joins the group that
-    /// the store knows of, if any.
+    /// Opens the store in `engine`, restores the state and rejoins the Raft group recorded in the
+    /// store, if any.
     pub async fn start(
         config: CoreConfig,
         engine: Arc<dyn Engine>,
@@ -66,27 +67,32 @@ impl Core {
         observer: Arc<dyn ApplyObserver>,
     ) -> Result<Self, StartError> {
         let machine = ClusterMachine::new(&config, observer);
-        let (own_batches, applied) = (machine.own_batches(), machine.watch_applied());
+        let (batch_cache, applied) = (machine.batch_cache(), machine.watch_applied());
         let machine = Arc::new(RwLock::new(machine));
-        let timed = Arc::clone(&machine);
-        let subject = ReplicaState {
+        let machine_for_time = Arc::clone(&machine);
+        let replica_state = ReplicaState {
             machine: Arc::clone(&machine),
-            own_batches,
+            batch_cache,
             applied: applied.clone(),
-            time: Box::new(move || machine::read(&timed).state().time()),
-            check: check_cluster,
+            state_time: Box::new(move || machine::read(&machine_for_time).state().time()),
+            new_validator: cluster_state_validator,
         };
-        let mut opening = ReplicaBuilder::open(config, subject, engine, io, link, clock).await?;
-        let group = Arc::clone(opening.group());
-        let compactor = Compactor::new(Arc::clone(&group), opening.meter(), applied);
-        opening.spawn("compaction", compactor.run());
-        let (local, rounds) = ReadRounds::new(group.config.limits.waiting_reads);
-        let (asked, leading) = (Arc::clone(&group), opening.leading());
-        let ask = move || reader::ask_leader(Arc::clone(&asked), leading.clone());
-        opening.spawn("rounds of reads", rounds.run(group.watch_stop(), ask));
+        let mut builder =
+            ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
+        let group = Arc::clone(builder.group());
+        let compactor = Compactor::new(Arc::clone(&group), builder.meter(), applied);
+        builder.spawn("compaction", compactor.run());
+        let (local_reads, round_runner) = ReadRounds::new(group.config.limits.waiting_reads);
+        let (read_group, leader_reads) = (Arc::clone(&group), builder.leader_reads());
+        let fetch_read_index =
+            move || reader::fetch_read_index(Arc::clone(&read_group), leader_reads.clone());
+        builder.spawn(
+            "local read rounds",
+            round_runner.run(group.watch_stop(), fetch_read_index),
+        );
         Ok(Self {
-            replica: opening.run(),
-            reader: Arc::new(Reader::new(group, machine, local)),
+            replica: builder.run(),
+            reader: Arc::new(Reader::new(group, machine, local_reads)),
         })
     }
 
@@ -94,19 +100,18 @@ impl Core {
         self.replica.group().node()
     }
 
-    /// Forms the Raft group out of these nodes, this one among them. Done once
-    /// in the life of a cluster, on one of its first cores.
+    /// Initialises the Raft group with `members`, which must include this node. Called once per
+    /// cluster, on one of its first cores.
     pub async fn form(&self, members: BTreeSet<NodeId>) -> Result<(), FormError> {
         membership::form(self.replica.group(), &members).await
     }
 
-    /// The serving side of [`Link`]: answers what another core asked. Bytes
-    /// that are no request get an answer that says so.
+    /// Handles a request that a peer sent over a [`Link`]. Malformed input gets an error response.
     pub async fn handle(&self, from: NodeId, request: Bytes) -> Bytes {
         self.replica.handle(from, request).await
     }
 
-    /// Serves the calls that come to this node over a network in memory.
+    /// Registers this core as the handler for its node ID on an in-memory network.
     pub fn attach_to(&self, network: &MemoryNetwork) {
         let core = self.clone();
         network.attach(self.node(), move |from, request| {
@@ -115,18 +120,21 @@ impl Core {
         });
     }
 
-    /// Has the command committed and applied, exactly once.
+    /// Commits and applies the command exactly once, using the configured timeout.
     pub async fn propose(&self, command: Command) -> Result<Committed, ProposeError> {
-        let deadline = self.config().propose_deadline;
-        self.propose_within(command, deadline).await
+        let timeout = self.config().propose_timeout;
+        self.propose_with_timeout(command, timeout).await
     }
 
-    pub async fn propose_within(
+    pub async fn propose_with_timeout(
         &self,
         command: Command,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<Committed, ProposeError> {
-        let replies = self.replica.propose_within(vec![command], deadline).await?;
+        let replies = self
+            .replica
+            .propose_with_timeout(vec![command], timeout)
+            .await?;
         let revision = replies.revision;
         let reply: Option<Reply> = replies.replies.into_iter().next();
         let Some(reply) = reply else {
@@ -135,21 +143,22 @@ impl Core {
         Ok(Committed { revision, reply })
     }
 
-    /// Has several commands committed in order, all in one entry, and applied by this node:
-    /// whoever then looks at its state finds what they did. It takes as long as it takes; for
-    /// who does not wait for the end, the outcome is unknown.
+    /// Commits the commands in order, in one entry, and waits until this node has applied them, so
+    /// that local reads see their effects. There is no timeout; if the future is dropped, the
+    /// outcome is unknown.
     pub async fn propose_many(
         &self,
         commands: Vec<Command>,
     ) -> Result<CommittedMany, ProposeError> {
-        let replies = self.replica.propose_and_see(commands).await?;
+        let replies = self.replica.propose_and_wait_applied(commands).await?;
         Ok(CommittedMany {
             revision: replies.revision,
             replies: replies.replies,
         })
     }
 
-    /// Has the request of a replicant written, whoever leads. `encoded` is what it came as.
+    /// Forwards the request of a replicant (a node outside the Raft group) to the leader and
+    /// returns the encoded outcome. `encoded` is the request as received.
     pub(crate) async fn relay(
         &self,
         request: Request,
@@ -158,91 +167,90 @@ impl Core {
         self.replica.relay(request, encoded).await
     }
 
-    /// Looks at a state that holds everything that was committed when the call
-    /// began. `look` runs under the state's lock: it must be quick.
+    /// Linearizable read: runs `query` on a state that includes everything committed before the
+    /// call. `query` runs under the state's lock and must be quick.
     pub async fn read<T>(
         &self,
-        look: impl FnOnce(&ClusterState) -> T,
+        query: impl FnOnce(&ClusterState) -> T,
     ) -> Result<Read<T>, ReadError> {
-        let deadline = self.config().read_deadline;
-        self.read_within(deadline, look).await
+        let timeout = self.config().read_timeout;
+        self.read_with_timeout(timeout, query).await
     }
 
-    pub async fn read_within<T>(
+    pub async fn read_with_timeout<T>(
         &self,
-        deadline: Duration,
-        look: impl FnOnce(&ClusterState) -> T,
+        timeout: Duration,
+        query: impl FnOnce(&ClusterState) -> T,
     ) -> Result<Read<T>, ReadError> {
-        self.reader.read(deadline, look).await
+        self.reader.read(timeout, query).await
     }
 
-    /// Looks at what this node happens to have applied.
-    pub fn read_stale<T>(&self, look: impl FnOnce(&ClusterState) -> T) -> Stale<T> {
-        self.reader.read_stale(look)
+    /// Runs `query` on the local state, which may miss recent writes.
+    pub fn read_stale<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> Stale<T> {
+        self.reader.read_stale(query)
     }
 
     pub(crate) fn config(&self) -> &CoreConfig {
         &self.replica.group().config
     }
 
-    /// The bug that this node runs with.
-    pub(crate) fn planted(&self) -> ActiveMutant {
-        self.config().planted
+    /// The deliberate bug, if any, that is enabled to verify that the tests detect it.
+    pub(crate) fn mutant(&self) -> ActiveMutant {
+        self.config().mutant
     }
 
     pub(crate) fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// What time it would be in the state if an entry were applied now.
+    /// The timestamp that the state would have if an entry were applied now.
     pub(crate) fn entry_time(&self) -> Timestamp {
         self.replica.entry_time()
     }
 
-    /// Counts the applied entries: the last revision and one.
+    /// Watches the number of applied entries: the last applied index plus one.
     pub(crate) fn watch_applied(&self) -> watch::Receiver<u64> {
         self.replica.watch_applied()
     }
 
-    /// Adds a node that receives the log and has no vote. On the leader.
+    /// Adds a non-voting member. Must be called on the leader.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), MembershipError> {
         membership::add_learner(self.replica.group(), node).await
     }
 
-    /// Makes these nodes the voters; who was one becomes a learner. On the
-    /// leader; new voters must be learners that have caught up.
+    /// Replaces the set of voters; former voters become learners. Must be called on the leader, and
+    /// new voters must be learners that have caught up.
     pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembershipError> {
         membership::change_voters(self.replica.group(), &voters).await
     }
 
-    /// Removes a learner. On the leader.
+    /// Removes a learner. Must be called on the leader.
     pub async fn remove(&self, node: NodeId) -> Result<(), MembershipError> {
         membership::remove(self.replica.group(), node).await
     }
 
-    /// Stands for election until somebody else leads than `from`.
-    pub(crate) fn take_over(&self, from: NodeId) {
-        self.replica.take_over(from);
+    /// Starts campaigning in the background until a node other than `from` is leader.
+    pub(crate) fn take_leadership_from(&self, from: NodeId) {
+        self.replica.take_leadership_from(from);
     }
 
-    /// While the answer lives, this core does not take back what it hands over.
-    pub(crate) fn yield_lead(&self) -> YieldGuard {
-        self.replica.yield_lead()
+    /// Keeps this node from reclaiming a leadership that it is transferring, until the guard is
+    /// dropped.
+    pub(crate) fn yield_leadership(&self) -> YieldGuard {
+        self.replica.yield_leadership()
     }
 
     pub fn metrics(&self) -> CoreMetrics {
         self.replica.metrics()
     }
 
-    /// Waits until this core cannot go on; for ever if that never happens. The
-    /// node has to stop then.
+    /// Resolves when the core fails fatally, which may be never. The node must then stop.
     pub async fn failed(&self) -> CoreFailure {
         self.replica.failed().await
     }
 
-    /// Stops taking part and returns when every task has ended and the store
-    /// is let go of. What is under way gets `Stopped`. A second call returns
-    /// once the first is through.
+    /// Stops the core and waits until all tasks have exited and the store is closed. Pending
+    /// operations fail with `Stopped`. A concurrent call waits for the first to finish.
     pub async fn shutdown(&self) {
         self.replica.shutdown().await;
     }

@@ -1,7 +1,9 @@
-//! The time that goes into entries. It is the leader's wall clock, but the state's time never
-//! goes back: after a clock that was ahead has been set right, or has stopped to lead, it would
-//! stand still until the others have caught up, and nothing would become due. So it goes on at
-//! half the pace instead.
+//! Timestamps for Raft entries: the leader's wall clock, adjusted so that the state's time never
+//! goes backwards.
+//!
+//! After a fast clock is corrected, or its node loses leadership, the wall clock is behind the
+//! state's time. Freezing the time until the clock caught up would stop everything from expiring,
+//! so it advances at half speed instead.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,56 +16,64 @@ use crate::state::clock::WallClock;
 
 pub(crate) struct EntryTime {
     clock: Arc<dyn WallClock>,
-    /// The state's, as far as it is applied.
-    reached: Box<dyn Fn() -> Timestamp + Send + Sync>,
-    /// Since when the wall clock is behind, and the state's time then.
-    behind: Mutex<Option<(Instant, Timestamp)>>,
+    /// Returns the latest timestamp of any applied entry.
+    state_time: Box<dyn Fn() -> Timestamp + Send + Sync>,
+    /// When the wall clock fell behind, and the state's time at that instant.
+    behind_since: Mutex<Option<(Instant, Timestamp)>>,
 }
 
 impl EntryTime {
     pub(crate) fn new(
         clock: Arc<dyn WallClock>,
-        reached: Box<dyn Fn() -> Timestamp + Send + Sync>,
+        state_time: Box<dyn Fn() -> Timestamp + Send + Sync>,
     ) -> Self {
         Self {
             clock,
-            reached,
-            behind: Mutex::default(),
+            state_time,
+            behind_since: Mutex::default(),
         }
     }
 
-    /// Returns when the clock can be asked. What was due while no core ran would be put off, or be
-    /// over at once, if the first entries went by the time of before.
+    /// Waits until the wall clock is usable. If the first entries were written before that,
+    /// expiries that fell due while no core was running would be postponed or fire immediately.
     pub(crate) async fn ready(&self) {
         self.clock.ready().await;
     }
 
-    /// The state's time if an entry were applied now.
+    /// The timestamp that the state would have if an entry were applied now.
     pub(crate) fn now(&self) -> Timestamp {
-        let reached = (self.reached)();
-        let mut behind = self.behind.lock().unwrap_or_else(PoisonError::into_inner);
-        next(reached, self.clock.now(), Instant::now(), &mut behind)
+        let state_time = (self.state_time)();
+        let mut behind_since = self
+            .behind_since
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        next_timestamp(
+            state_time,
+            self.clock.now(),
+            Instant::now(),
+            &mut behind_since,
+        )
     }
 }
 
-fn next(
-    reached: Timestamp,
-    wall: Timestamp,
+fn next_timestamp(
+    state_time: Timestamp,
+    wall_time: Timestamp,
     now: Instant,
-    behind: &mut Option<(Instant, Timestamp)>,
+    behind_since: &mut Option<(Instant, Timestamp)>,
 ) -> Timestamp {
-    if wall >= reached {
-        *behind = None;
-        return wall;
+    if wall_time >= state_time {
+        *behind_since = None;
+        return wall_time;
     }
-    let (since, from) = *behind.get_or_insert((now, reached));
-    let passed = now.saturating_duration_since(since) / 2;
-    let time = from.plus_millis(millis(passed));
-    if time < reached {
-        // Another leader has gone on faster meanwhile.
-        *behind = Some((now, reached));
+    let (since, start_time) = *behind_since.get_or_insert((now, state_time));
+    let advance = now.saturating_duration_since(since) / 2;
+    let time = start_time.plus_millis(millis(advance));
+    if time < state_time {
+        // Another leader has advanced the time further; restart from there.
+        *behind_since = Some((now, state_time));
     }
-    time.max(reached)
+    time.max(state_time)
 }
 
 impl fmt::Debug for EntryTime {
@@ -78,42 +88,54 @@ mod tests {
 
     use super::*;
 
-    /// One entry a second, each applied at once.
+    /// Simulates one entry per second, each applied immediately.
     #[test]
-    fn time_goes_on_when_the_clock_was_set_back_until_that_has_caught_up() {
-        let (start, mut behind, mut reached) = (Instant::now(), None, Timestamp::new(0));
+    fn advances_at_half_speed_until_clock_catches_up() {
+        let (start, mut behind_since, mut state_time) = (Instant::now(), None, Timestamp::new(0));
         let mut times = Vec::new();
-        for (second, wall) in [0, 10_000, 2_000, 3_000, 4_000, 14_000, 15_000]
+        for (second, wall_time) in [0, 10_000, 2_000, 3_000, 4_000, 14_000, 15_000]
             .into_iter()
             .enumerate()
         {
             let now = start + Duration::from_secs(second as u64);
-            reached = next(reached, Timestamp::new(wall), now, &mut behind);
-            times.push(reached.get());
+            state_time = next_timestamp(
+                state_time,
+                Timestamp::new(wall_time),
+                now,
+                &mut behind_since,
+            );
+            times.push(state_time.get());
         }
         assert_eq!(times, [0, 10_000, 10_000, 10_500, 11_000, 14_000, 15_000]);
     }
 
     #[test]
-    fn it_goes_on_from_where_another_leader_has_come() {
-        let (start, mut behind) = (Instant::now(), None);
-        let wall = Timestamp::new(5);
-        let mut time = |reached, seconds| {
+    fn continues_from_time_set_by_another_leader() {
+        let (start, mut behind_since) = (Instant::now(), None);
+        let wall_time = Timestamp::new(5);
+        let mut timestamp_at = |state_time, seconds| {
             let now = start + Duration::from_secs(seconds);
-            next(Timestamp::new(reached), wall, now, &mut behind).get()
+            next_timestamp(
+                Timestamp::new(state_time),
+                wall_time,
+                now,
+                &mut behind_since,
+            )
+            .get()
         };
-        assert_eq!(time(10_000, 0), 10_000);
-        assert_eq!(time(100_000, 60), 100_000);
-        assert_eq!(time(100_000, 62), 101_000);
+        assert_eq!(timestamp_at(10_000, 0), 10_000);
+        assert_eq!(timestamp_at(100_000, 60), 100_000);
+        assert_eq!(timestamp_at(100_000, 62), 101_000);
     }
 
     #[test]
-    fn many_entries_a_millisecond_do_not_hold_it_up() {
-        let (start, mut behind, mut reached) = (Instant::now(), None, Timestamp::new(10_000));
+    fn sub_millisecond_steps_still_advance_time() {
+        let (start, mut behind_since, mut state_time) =
+            (Instant::now(), None, Timestamp::new(10_000));
         for step in 0..=10_000 {
             let now = start + Duration::from_micros(step * 100);
-            reached = next(reached, Timestamp::new(5), now, &mut behind);
+            state_time = next_timestamp(state_time, Timestamp::new(5), now, &mut behind_since);
         }
-        assert_eq!(reached, Timestamp::new(10_500));
+        assert_eq!(state_time, Timestamp::new(10_500));
     }
 }

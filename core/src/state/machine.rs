@@ -1,4 +1,5 @@
-//! The replicated state as the store drives it.
+//! The Raft state machine of the metadata group: applies committed entries to the cluster state,
+//! and captures and restores its snapshots.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,32 +18,32 @@ use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 use crate::state::observer::ApplyObserver;
 
-/// [`ClusterState`] behind the store's port. It tells the observer of every
-/// step and readers how far it is.
+/// Adapts [`ClusterState`] to the store's `Machine` trait, and notifies the observer and waiting
+/// readers after each entry. A revision is the index of a log entry.
 pub(crate) struct ClusterMachine {
     state: ClusterState,
     observer: Arc<dyn ApplyObserver>,
-    own_batches: Arc<BatchCache>,
-    /// The number of entries that are applied: the last index and one.
+    batch_cache: Arc<BatchCache>,
+    /// The number of applied entries: the last applied index plus one.
     applied: watch::Sender<u64>,
 }
 
-/// The machine as readers and the store share it.
+/// The state machine, shared between the store and readers.
 pub(crate) type SharedMachine = Arc<RwLock<ClusterMachine>>;
 
-struct ClusterImage(StateSnapshot);
+struct ClusterSnapshotEncoder(StateSnapshot);
 
 impl ClusterMachine {
     pub(crate) fn new(config: &CoreConfig, observer: Arc<dyn ApplyObserver>) -> Self {
-        let mut state = ClusterState::new(config.hash_seed).with_planted(config.planted);
-        state.set_own(config.node);
-        if !config.has_clients {
-            state.leave_out_log();
+        let mut state = ClusterState::new(config.hash_seed).with_mutant(config.mutant);
+        state.set_local_node(config.node);
+        if !config.serves_clients {
+            state.exclude_log_routes();
         }
         Self {
             state,
             observer,
-            own_batches: Arc::new(BatchCache::new(config.limits.entries_in_flight)),
+            batch_cache: Arc::new(BatchCache::new(config.limits.entries_in_flight)),
             applied: watch::Sender::new(0),
         }
     }
@@ -51,16 +52,16 @@ impl ClusterMachine {
         &self.state
     }
 
-    /// Where the machine looks before it decodes an entry.
-    pub(crate) fn own_batches(&self) -> Arc<BatchCache> {
-        Arc::clone(&self.own_batches)
+    /// The cache of batches written by this node, which `apply` checks before decoding an entry.
+    pub(crate) fn batch_cache(&self) -> Arc<BatchCache> {
+        Arc::clone(&self.batch_cache)
     }
 
     pub(crate) fn watch_applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    fn finish_step(&self, index: u64, applied: Option<&Applied>) {
+    fn notify_applied(&self, index: u64, applied: Option<&Applied>) {
         self.observer.applied(&self.state, applied);
         self.applied.send_replace(index + 1);
     }
@@ -71,7 +72,7 @@ impl Machine for ClusterMachine {
     type State = ClusterState;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Outcomes, MachineError> {
-        let batch = match self.own_batches.take(payload) {
+        let batch = match self.batch_cache.take(payload) {
             Some(batch) => batch,
             None => wire::decode_batch(payload)
                 .map_err(|error| MachineError::new(format!("entry {index}: {error}")))?,
@@ -80,63 +81,63 @@ impl Machine for ClusterMachine {
         assert_eq!(
             applied.outcomes.len(),
             batch.requests.len(),
-            "entry {index}: one outcome a request"
+            "entry {index}: expected one outcome per request"
         );
-        self.finish_step(index, Some(&applied));
+        self.notify_applied(index, Some(&applied));
         Ok(Outcomes(applied.outcomes))
     }
 
     fn skip(&mut self, index: u64) -> Outcomes {
-        // Revision 0 stands for a state before all commands, which is this one.
+        // The initial state is already at revision 0.
         if index > 0 {
             self.state.skip(Revision::new(index));
         }
-        self.finish_step(index, None);
+        self.notify_applied(index, None);
         Outcomes::default()
     }
 
-    fn note_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> Outcomes {
+    fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> Outcomes {
         let voters = voters.iter().copied().map(NodeId::new).collect();
-        self.state.note_voters(Revision::new(index), voters);
-        self.finish_step(index, None);
+        self.state.apply_voters(Revision::new(index), voters);
+        self.notify_applied(index, None);
         Outcomes::default()
     }
 
     fn capture(&self) -> Capture {
         Capture {
-            image: Box::new(ClusterImage(self.state.image())),
-            after: None,
+            encoder: Box::new(ClusterSnapshotEncoder(self.state.snapshot())),
+            last_index: None,
         }
     }
 
     fn restore(&self, last: Option<u64>, chunks: &[Bytes]) -> Result<ClusterState, MachineError> {
         let restored = ClusterState::restore(self.state.hash_seed(), chunks);
         let restored = restored.map_err(MachineError::new)?;
-        let (held, announced) = (restored.revision(), Revision::new(last.unwrap_or(0)));
-        if held != announced {
+        let (actual, announced) = (restored.revision(), Revision::new(last.unwrap_or(0)));
+        if actual != announced {
             return Err(MachineError::new(format!(
-                "the snapshot was announced as of revision {announced} and holds revision {held}"
+                "the snapshot contains revision {actual}, but its metadata says {announced}"
             )));
         }
         Ok(restored)
     }
 
     fn replace(&mut self, mut restored: ClusterState) -> ClusterState {
-        if let Some(own) = self.state.view().own() {
-            restored.set_own(own);
+        if let Some(own_node) = self.state.view().local_node() {
+            restored.set_local_node(own_node);
         }
-        if self.state.view().is_without_log() {
-            restored.leave_out_log();
+        if self.state.view().excludes_log_routes() {
+            restored.exclude_log_routes();
         }
-        let restored = restored.with_planted(self.state.planted());
-        let before = std::mem::replace(&mut self.state, restored);
+        let restored = restored.with_mutant(self.state.mutant());
+        let previous = std::mem::replace(&mut self.state, restored);
         self.observer.restored(&self.state);
         self.applied.send_replace(self.state.revision().get() + 1);
-        before
+        previous
     }
 }
 
-impl SnapshotEncoder for ClusterImage {
+impl SnapshotEncoder for ClusterSnapshotEncoder {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.next_chunk()
     }
@@ -150,12 +151,12 @@ impl fmt::Debug for ClusterMachine {
     }
 }
 
-/// A panic inside apply leaves half a step behind; nothing may be read or
-/// applied after that.
+/// Read-locks the machine. Panics if the lock is poisoned, because a panic during `apply` may have
+/// left an entry half applied.
 pub(crate) fn read(machine: &RwLock<ClusterMachine>) -> RwLockReadGuard<'_, ClusterMachine> {
     match machine.read() {
         Ok(guard) => guard,
-        Err(_) => panic!("the cluster state is unusable: applying an entry panicked before"),
+        Err(_) => panic!("cluster state lock poisoned by a panic while applying an entry"),
     }
 }
 
@@ -168,19 +169,19 @@ mod tests {
     use crate::state::observer::NoObserver;
 
     #[test]
-    fn a_snapshot_of_another_revision_than_announced_is_refused() {
+    fn restore_rejects_snapshot_with_wrong_revision() {
         let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1), 0);
         let mut machine = ClusterMachine::new(&config, Arc::new(NoObserver));
-        machine.note_voters(0, &BTreeSet::from([1]));
+        machine.apply_voters(0, &BTreeSet::from([1]));
         machine.skip(1);
-        let mut image = machine.capture().image;
-        let chunks: Vec<Bytes> = std::iter::from_fn(|| image.next_chunk())
+        let mut encoder = machine.capture().encoder;
+        let chunks: Vec<Bytes> = std::iter::from_fn(|| encoder.next_chunk())
             .map(Bytes::from)
             .collect();
         machine.skip(2);
         for announced in [None, Some(0), Some(2)] {
             let error = machine.restore(announced, &chunks).unwrap_err();
-            assert!(error.detail.contains("holds revision 1"), "{error}");
+            assert!(error.detail.contains("contains revision 1"), "{error}");
             assert_eq!(machine.state().revision(), Revision::new(2));
         }
         let restored = machine.restore(Some(1), &chunks).unwrap();

@@ -1,4 +1,12 @@
-//! (module documentation missing)
+//! The metadata Raft group, which replicates the cluster state (members, routes, sessions and so
+//! on).
+//!
+//! - `core`: `Core`, the handle for proposals, reads and membership changes.
+//! - `machine`: the state machine that applies committed entries.
+//! - `observer`: the callback that is notified of each applied entry.
+//! - `clock`: the wall-clock trait and the system clock.
+//! - `cluster_time`: a wall clock that follows the majority of the voters' clocks.
+//! - `entry_time`: monotonic timestamps for log entries, derived from a wall clock.
 
 pub(crate) mod clock;
 pub(crate) mod cluster_time;

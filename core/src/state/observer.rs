@@ -1,4 +1,4 @@
-//! Who is told of every step of the replicated state.
+//! The callback through which other components follow changes to the replicated cluster state.
 
 use std::future::ready;
 
@@ -7,22 +7,22 @@ use futures::future::BoxFuture;
 use quorate_model::state::ClusterState;
 use quorate_model::state::reply::Applied;
 
-/// Called in revision order, under the state's write lock: it must be quick
-/// and must not call back into the core.
+/// Observes the state machine. `applied` and `restored` are called in log order under the state's
+/// write lock, so they must be quick and must not call back into the `Core`.
 pub trait ApplyObserver: Send + Sync + 'static {
-    /// `applied` is none for an entry that is no batch (blank, membership).
+    /// Called after each entry. `applied` is `None` for blank and membership entries.
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>);
 
-    /// The state was replaced by a snapshot's.
+    /// Called after the state has been replaced by a snapshot.
     fn restored(&self, state: &ClusterState);
 
-    /// Returns when all has been done that follows from what was applied before the call.
-    fn heeded(&self) -> BoxFuture<'static, ()> {
+    /// Resolves once the observer has finished acting on every entry applied before this call.
+    fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
         ready(()).boxed()
     }
 }
 
-/// Watches nothing.
+/// An observer that does nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoObserver;
 

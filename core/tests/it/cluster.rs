@@ -1,4 +1,5 @@
-//! Three cores: they agree, survive a leader, and come back from their disks.
+//! Tests of a three-node Raft group: replication, batching, deduplication of retries, leader
+//! failure and restart from disk.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU32;
@@ -17,13 +18,13 @@ use quorate_raft_store::{Engine, MemoryEngine, SledEngine};
 
 use crate::support::*;
 
-fn sled(dir: &Path, id: u64) -> Arc<dyn Engine> {
+fn open_sled(dir: &Path, id: u64) -> Arc<dyn Engine> {
     let path = dir.join(id.to_string());
     wait_until_unlocked(&path.join("db"));
     Arc::new(SledEngine::open(&path).unwrap())
 }
 
-async fn start_three(network: &MemoryNetwork) -> Vec<TestCore> {
+async fn start_three_cores(network: &MemoryNetwork) -> Vec<TestCore> {
     let mut cores = Vec::new();
     for id in 1..=3 {
         cores.push(start(config(id, 1), Arc::new(MemoryEngine::new()), network).await);
@@ -31,27 +32,33 @@ async fn start_three(network: &MemoryNetwork) -> Vec<TestCore> {
     cores
 }
 
-/// On a node that proposes and leads, the state and whoever proposed hold the same text.
+/// A leader that proposes a command stores the caller's string allocation rather than a decoded
+/// copy.
 #[tokio::test]
-async fn the_leader_does_not_copy_what_it_proposes() {
+async fn leader_shares_proposed_strings_with_its_state() {
     let network = MemoryNetwork::default();
-    let cores = start_three(&network).await;
-    form(&cores[0], &[1, 2, 3]).await;
-    let leader = leader(&cores).unwrap();
+    let cores = start_three_cores(&network).await;
+    form_cluster(&cores[0], &[1, 2, 3]).await;
+    let leader = find_leader(&cores).unwrap();
     let filter = TopicFilter::new("a/long/filter/that/is/nowhere/else").unwrap();
     let add_route = Command::AddRoute {
         filter: filter.clone(),
     };
     leader.propose(add_route).await.unwrap();
     for core in &cores {
-        let held = core.read(|state| {
-            let (_, held, _) = state.view().routes().next().unwrap();
-            held.clone()
+        let read = core.read(|state| {
+            let (_, stored_filter, _) = state.view().routes().next().unwrap();
+            stored_filter.clone()
         });
-        let held = held.await.unwrap().value;
-        assert_eq!(held, filter);
-        let is_same = std::ptr::eq(held.as_str(), filter.as_str());
-        assert_eq!(is_same, core.node() == leader.node(), "{}", core.node());
+        let stored_filter = read.await.unwrap().value;
+        assert_eq!(stored_filter, filter);
+        let is_same_allocation = std::ptr::eq(stored_filter.as_str(), filter.as_str());
+        assert_eq!(
+            is_same_allocation,
+            core.node() == leader.node(),
+            "{}",
+            core.node()
+        );
     }
     for core in cores {
         stop(core, &network).await;
@@ -59,53 +66,56 @@ async fn the_leader_does_not_copy_what_it_proposes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agrees_on_sled_loses_the_leader_and_restarts() {
+async fn sled_cluster_survives_leader_loss_and_restart() {
     let dir = tempfile::tempdir().unwrap();
     let network = MemoryNetwork::default();
     let mut cores = Vec::new();
     for id in 1..=3 {
-        cores.push(start(config(id, 1), sled(dir.path(), id), &network).await);
+        cores.push(start(config(id, 1), open_sled(dir.path(), id), &network).await);
     }
-    form(&cores[0], &[1, 2, 3]).await;
+    form_cluster(&cores[0], &[1, 2, 3]).await;
 
     // Each node's write is seen by a linearizable read on every node.
     for core in &cores {
         let value = core.node().to_string();
-        let committed = core.propose(setting("who", &value)).await.unwrap();
+        let committed = core.propose(set_setting("who", &value)).await.unwrap();
         assert_eq!(committed.reply, Reply::Done);
         for reader in &cores {
             assert_eq!(read_setting(reader, "who").await.as_deref(), Some(&*value));
         }
     }
 
-    // The leader goes; the others go on.
-    let leader = leader(&cores).unwrap();
-    let gone = leader.node();
-    cores.retain(|core| core.node() != gone);
+    // Stop the leader; the remaining two keep committing.
+    let leader = find_leader(&cores).unwrap();
+    let old_leader = leader.node();
+    cores.retain(|core| core.node() != old_leader);
     stop(leader, &network).await;
     for core in &cores {
-        core.propose(setting("after", &core.node().to_string()))
+        core.propose(set_setting("after", &core.node().to_string()))
             .await
             .unwrap();
     }
-    let last = cores.last().unwrap().node().to_string();
-    assert_eq!(read_setting(&cores[0], "after").await, Some(last.clone()));
+    let last_value = cores.last().unwrap().node().to_string();
+    assert_eq!(
+        read_setting(&cores[0], "after").await,
+        Some(last_value.clone())
+    );
     for core in cores.drain(..) {
         stop(core, &network).await;
     }
 
-    // All come back from their disks, under new incarnations.
+    // Restart all nodes from disk, with new incarnation numbers.
     for id in 1..=3 {
-        cores.push(start(config(id, 2), sled(dir.path(), id), &network).await);
+        cores.push(start(config(id, 2), open_sled(dir.path(), id), &network).await);
     }
     for core in &cores {
-        assert_eq!(read_setting(core, "after").await, Some(last.clone()));
+        assert_eq!(read_setting(core, "after").await, Some(last_value.clone()));
         core.propose(member_up(2)).await.unwrap();
-        core.propose(setting("again", "yes")).await.unwrap();
+        core.propose(set_setting("again", "yes")).await.unwrap();
     }
-    let expected = digest(&cores[0]).await;
+    let expected = state_hashes(&cores[0]).await;
     for core in &cores {
-        assert_eq!(digest(core).await, expected);
+        assert_eq!(state_hashes(core).await, expected);
     }
     for core in cores {
         stop(core, &network).await;
@@ -114,10 +124,10 @@ async fn agrees_on_sled_loses_the_leader_and_restarts() {
 
 /// Single-threaded, so that batching does not depend on how fast the callers are spawned.
 #[tokio::test]
-async fn many_callers_share_entries() {
+async fn concurrent_proposals_are_batched() {
     let network = MemoryNetwork::default();
-    let cores = start_three(&network).await;
-    form(&cores[0], &[1, 2, 3]).await;
+    let cores = start_three_cores(&network).await;
+    form_cluster(&cores[0], &[1, 2, 3]).await;
     let mut callers = Vec::new();
     for number in 0..300_usize {
         let core = cores[number % 3].clone();
@@ -141,44 +151,47 @@ async fn many_callers_share_entries() {
         .map(|core| core.metrics().proposals.entries)
         .sum();
     assert!(entries < 150, "{entries} entries for 301 commands");
-    let many = cores[2]
-        .propose_many(vec![setting("a", "1"), setting("b", "2")])
+    let committed_many = cores[2]
+        .propose_many(vec![set_setting("a", "1"), set_setting("b", "2")])
         .await
         .unwrap();
-    assert_eq!(many.replies, [Reply::Done, Reply::Done]);
+    assert_eq!(committed_many.replies, [Reply::Done, Reply::Done]);
     for core in cores {
         stop(core, &network).await;
     }
 }
 
-/// The leader applies a request, its answers are lost, and the retries must
-/// neither apply it again nor answer anything else.
+/// The leader applies a request but its responses are lost. The retries must return the original
+/// reply without applying the request again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retried_request_is_applied_once() {
+async fn retried_request_is_applied_once() {
     let network = MemoryNetwork::default();
-    let lost = Arc::new(AtomicU32::new(0));
+    let drop_count = Arc::new(AtomicU32::new(0));
     let is_lossy = Arc::new(Mutex::new(false));
     let mut cores = Vec::new();
     for id in 1..=3 {
-        let (lost, is_lossy) = (Arc::clone(&lost), Arc::clone(&is_lossy));
-        let link = Meddler {
+        let (drop_count, is_lossy) = (Arc::clone(&drop_count), Arc::clone(&is_lossy));
+        let link = LossyLink {
             inner: network.link(node(id)),
             requests: Mutex::default(),
-            // The encoded request inside tells a proposal from all else.
-            loses_answer: Box::new(move |request| {
+            // Only proposals contain the magic bytes of an encoded request.
+            should_drop_response: Box::new(move |request| {
                 let is_proposal = request.windows(4).any(|bytes| bytes == b"QREQ");
-                is_proposal && *is_lossy.lock().unwrap() && lost.fetch_add(1, SeqCst) < 3
+                is_proposal && *is_lossy.lock().unwrap() && drop_count.fetch_add(1, SeqCst) < 3
             }),
         };
         let engine = Arc::new(MemoryEngine::new());
-        cores.push(start_over(config(id, 1), engine, &network, Arc::new(link)).await);
+        cores.push(start_with_link(config(id, 1), engine, &network, Arc::new(link)).await);
     }
-    form(&cores[0], &[1, 2, 3]).await;
+    form_cluster(&cores[0], &[1, 2, 3]).await;
     *is_lossy.lock().unwrap() = true;
-    let leader = leader(&cores).unwrap().node();
+    let leader = find_leader(&cores).unwrap().node();
     let follower = cores.iter().find(|core| core.node() != leader).unwrap();
     let committed = follower.propose(claim("once")).await.unwrap();
-    assert!(lost.load(SeqCst) >= 3, "the test lost no answer");
+    assert!(
+        drop_count.load(SeqCst) >= 3,
+        "fewer responses were dropped than intended"
+    );
     assert!(
         matches!(committed.reply, Reply::Claimed { .. }),
         "{committed:?}"
@@ -190,25 +203,22 @@ async fn a_retried_request_is_applied_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forms_only_once() {
+async fn form_rejects_non_member_and_second_call() {
     let network = MemoryNetwork::default();
-    let cores = start_three(&network).await;
-    let refused = cores[0].form(nodes(&[2, 3])).await.unwrap_err();
-    assert_eq!(
-        refused,
-        quorate_core::FormError::NotAMember { node: node(1) }
-    );
-    form(&cores[0], &[1, 2, 3]).await;
-    let refused = cores[0].form(nodes(&[1, 2, 3])).await.unwrap_err();
-    assert_eq!(refused, quorate_core::FormError::AlreadyFormed);
+    let cores = start_three_cores(&network).await;
+    let error = cores[0].form(nodes(&[2, 3])).await.unwrap_err();
+    assert_eq!(error, quorate_core::FormError::NotAMember { node: node(1) });
+    form_cluster(&cores[0], &[1, 2, 3]).await;
+    let error = cores[0].form(nodes(&[1, 2, 3])).await.unwrap_err();
+    assert_eq!(error, quorate_core::FormError::AlreadyFormed);
     for core in cores {
         stop(core, &network).await;
     }
 }
 
-/// Entries of megabytes get through, and many of them in more than one message.
+/// Multi-megabyte entries replicate, and a lagging follower catches up over several appends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_entries_are_carried_in_pieces() {
+async fn large_entries_replicate_across_several_appends() {
     let network = MemoryNetwork::default();
     let mut cores = Vec::new();
     for id in 1..=3 {
@@ -218,7 +228,7 @@ async fn large_entries_are_carried_in_pieces() {
         config.compaction.min_log_entries = u64::MAX;
         cores.push(start(config, Arc::new(MemoryEngine::new()), &network).await);
     }
-    form(&cores[0], &[1, 2, 3]).await;
+    form_cluster(&cores[0], &[1, 2, 3]).await;
     let retain = |number: usize, size: usize| Command::Retain {
         topic: TopicName::new(format!("topic/{number}")).unwrap(),
         message: Message {
@@ -227,29 +237,43 @@ async fn large_entries_are_carried_in_pieces() {
             properties: Vec::new(),
             expires: None,
         },
-        within: RetainedQuota::NONE,
+        quota: RetainedQuota::UNLIMITED,
     };
     let largest = MAX_RETAINED_PAYLOAD_BYTES;
     let committed = cores[2].propose(retain(0, largest)).await.unwrap();
     assert_eq!(committed.reply, Reply::Done);
 
-    let leading = leader(&cores).unwrap();
-    let away = cores
+    let leader_core = find_leader(&cores).unwrap();
+    let follower = cores
         .iter()
-        .find(|core| core.node() != leading.node())
+        .find(|core| core.node() != leader_core.node())
         .unwrap();
-    network.cut_off(away.node(), true);
+    network.set_isolated(follower.node(), true);
     for number in 1..40 {
-        leading.propose(retain(number, 100 * 1024)).await.unwrap();
+        leader_core
+            .propose(retain(number, 100 * 1024))
+            .await
+            .unwrap();
     }
-    network.cut_off(away.node(), false);
+    network.set_isolated(follower.node(), false);
     let topic = TopicName::new("topic/39").unwrap();
-    let read = away.read(|state| state.view().retained(&topic).map(|it| it.message.bytes()));
+    let read = follower.read(|state| {
+        state
+            .view()
+            .retained(&topic)
+            .map(|retained| retained.message.bytes())
+    });
     assert_eq!(
-        in_time("caught up", read).await.unwrap().value,
+        with_timeout("the follower to catch up", read)
+            .await
+            .unwrap()
+            .value,
         Some(100 * 1024)
     );
-    assert_eq!(digest(away).await, digest(&leading).await);
+    assert_eq!(
+        state_hashes(follower).await,
+        state_hashes(&leader_core).await
+    );
     for core in cores {
         stop(core, &network).await;
     }

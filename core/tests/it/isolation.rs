@@ -1,4 +1,5 @@
-//! What a core says when it has no majority, is full, or is asked nonsense.
+//! Tests of how a core (Raft member) responds when it is partitioned from its quorum, overloaded or
+//! sent malformed requests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,104 +14,116 @@ use tokio::runtime::Runtime;
 
 use crate::support::*;
 
-const SHORT: Duration = Duration::from_millis(400);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_nothing_is_promised() {
+async fn isolated_leader_serves_only_stale_reads() {
     let network = MemoryNetwork::default();
     let mut cores = Vec::new();
     for id in 1..=3 {
         cores.push(start(config(id, 1), Arc::new(MemoryEngine::new()), &network).await);
     }
-    form(&cores[0], &[1, 2, 3]).await;
-    cores[0].propose(setting("k", "before")).await.unwrap();
-    let isolated = leader(&cores).unwrap();
+    form_cluster(&cores[0], &[1, 2, 3]).await;
+    cores[0].propose(set_setting("k", "before")).await.unwrap();
+    let isolated = find_leader(&cores).unwrap();
     let others: Vec<_> = cores
         .iter()
         .filter(|core| core.node() != isolated.node())
         .cloned()
         .collect();
-    network.cut_off(isolated.node(), true);
+    network.set_isolated(isolated.node(), true);
 
-    let waiting = isolated.propose_within(setting("k", "lost?"), SHORT);
-    assert_eq!(waiting.await, Err(ProposeError::Timeout));
-    // The first one is still in flight, so this one never left the queue.
-    let queued = isolated.propose_within(setting("k", "queued"), SHORT);
+    let in_flight = isolated.propose_with_timeout(set_setting("k", "lost?"), SHORT_TIMEOUT);
+    assert_eq!(in_flight.await, Err(ProposeError::Timeout));
+    // The first proposal is still in flight, so this one never leaves the queue.
+    let queued = isolated.propose_with_timeout(set_setting("k", "queued"), SHORT_TIMEOUT);
     assert_eq!(queued.await, Err(ProposeError::NotSent));
-    let read = isolated.read_within(SHORT, |state| state.revision()).await;
+    let read = isolated
+        .read_with_timeout(SHORT_TIMEOUT, |state| state.revision())
+        .await;
     assert_eq!(read.unwrap_err(), ReadError::Timeout);
 
-    // The majority goes on, and the isolated one reads stale and says so.
-    in_time("the others go on", others[0].propose(setting("k", "after")))
-        .await
-        .unwrap();
+    // The majority keeps committing. The isolated node serves stale reads and flags them as such.
+    with_timeout(
+        "the majority to commit",
+        others[0].propose(set_setting("k", "after")),
+    )
+    .await
+    .unwrap();
     assert_eq!(
         read_setting(&others[1], "k").await.as_deref(),
         Some("after")
     );
-    until("the isolated leader notices", || {
-        isolated.read_stale(|_| ()).is_cut_off.then_some(())
+    wait_until("the leader to notice its isolation", || {
+        isolated.read_stale(|_| ()).is_isolated.then_some(())
     })
     .await;
     let stale = isolated.read_stale(|state| state.view().setting("k").map(str::to_owned));
     assert_eq!(stale.value.as_deref(), Some("before"));
 
-    // Healed, it follows. What timed out may have been applied by then, but
-    // what was not sent may not.
-    network.cut_off(isolated.node(), false);
-    in_time("healed", isolated.propose(setting("healed", "yes")))
-        .await
-        .unwrap();
+    // After healing, the old leader follows the new one. The proposal that timed out may have been
+    // applied, but the one that was never sent must not be.
+    network.set_isolated(isolated.node(), false);
+    with_timeout(
+        "a commit after healing",
+        isolated.propose(set_setting("healed", "yes")),
+    )
+    .await
+    .unwrap();
     let value = read_setting(&isolated, "k").await;
     assert!(
         matches!(value.as_deref(), Some("after" | "lost?")),
         "{value:?}"
     );
-    let expected = digest(&others[0]).await;
-    assert_eq!(digest(&isolated).await, expected);
+    let expected = state_hashes(&others[0]).await;
+    assert_eq!(state_hashes(&isolated).await, expected);
     let leader = isolated.metrics().leader;
     let stale = isolated.read_stale(|_| ());
-    assert_eq!((stale.leader, stale.is_cut_off), (leader, false));
+    assert_eq!((stale.leader, stale.is_isolated), (leader, false));
     for core in cores {
         stop(core, &network).await;
     }
 }
 
-/// The others hear it all the time, so no lease of theirs would ever run out.
+/// The followers still receive the leader's heartbeats, so they would never start an election
+/// unless it stopped sending.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_hears_nobody_is_replaced() {
+async fn leader_with_inbound_traffic_blocked_is_replaced() {
     let network = MemoryNetwork::default();
-    let (mut cores, mut deaf) = (Vec::new(), Vec::new());
+    let (mut cores, mut drop_flags) = (Vec::new(), Vec::new());
     for id in 1..=3 {
-        let is_deaf = Arc::new(AtomicBool::new(false));
-        deaf.push(Arc::clone(&is_deaf));
-        let link = Meddler {
+        let drop_responses = Arc::new(AtomicBool::new(false));
+        drop_flags.push(Arc::clone(&drop_responses));
+        let link = LossyLink {
             inner: network.link(node(id)),
             requests: Default::default(),
-            loses_answer: Box::new(move |_| is_deaf.load(Ordering::SeqCst)),
+            should_drop_response: Box::new(move |_| drop_responses.load(Ordering::SeqCst)),
         };
         let engine = Arc::new(MemoryEngine::new());
-        cores.push(start_over(config(id, 1), engine, &network, Arc::new(link)).await);
+        cores.push(start_with_link(config(id, 1), engine, &network, Arc::new(link)).await);
     }
-    form(&cores[0], &[1, 2, 3]).await;
-    let deaf_leader = leader(&cores).unwrap();
-    let at = |core: &TestCore| core.node() == deaf_leader.node();
-    let other = cores.iter().find(|core| !at(core)).unwrap();
-    network.detach(deaf_leader.node());
-    deaf[cores.iter().position(at).unwrap()].store(true, Ordering::SeqCst);
+    form_cluster(&cores[0], &[1, 2, 3]).await;
+    let old_leader = find_leader(&cores).unwrap();
+    let is_old_leader = |core: &TestCore| core.node() == old_leader.node();
+    let other = cores.iter().find(|core| !is_old_leader(core)).unwrap();
+    network.detach(old_leader.node());
+    drop_flags[cores.iter().position(is_old_leader).unwrap()].store(true, Ordering::SeqCst);
 
-    in_time("another leads", other.propose(setting("k", "after")))
-        .await
-        .unwrap();
-    assert_ne!(other.metrics().leader, Some(deaf_leader.node()));
+    with_timeout(
+        "a new leader to commit",
+        other.propose(set_setting("k", "after")),
+    )
+    .await
+    .unwrap();
+    assert_ne!(other.metrics().leader, Some(old_leader.node()));
 
-    // It can hear again, and follows.
-    for is_deaf in &deaf {
-        is_deaf.store(false, Ordering::SeqCst);
+    // Restore inbound traffic; the old leader catches up as a follower.
+    for drop_responses in &drop_flags {
+        drop_responses.store(false, Ordering::SeqCst);
     }
-    deaf_leader.attach_to(&network);
+    old_leader.attach_to(&network);
     assert_eq!(
-        read_setting(&deaf_leader, "k").await.as_deref(),
+        read_setting(&old_leader, "k").await.as_deref(),
         Some("after")
     );
     for core in cores {
@@ -119,15 +132,15 @@ async fn a_leader_that_hears_nobody_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bounds_hold() {
+async fn proposal_limits_are_enforced() {
     let network = MemoryNetwork::default();
-    let mut small = config(1, 1);
-    small.limits.proposal_commands = 4;
-    small.limits.request_commands = 2;
-    small.limits.request_bytes = 4096;
-    let core = start(small, Arc::new(MemoryEngine::new()), &network).await;
+    let mut limited_config = config(1, 1);
+    limited_config.limits.proposal_commands = 4;
+    limited_config.limits.request_commands = 2;
+    limited_config.limits.request_bytes = 4096;
+    let core = start(limited_config, Arc::new(MemoryEngine::new()), &network).await;
     let too_large = core
-        .propose(setting("k", &"x".repeat(5000)))
+        .propose(set_setting("k", &"x".repeat(5000)))
         .await
         .unwrap_err();
     assert!(
@@ -135,7 +148,7 @@ async fn bounds_hold() {
         "{too_large:?}"
     );
     let too_many = core
-        .propose_many(vec![setting("k", "v"); 3])
+        .propose_many(vec![set_setting("k", "v"); 3])
         .await
         .unwrap_err();
     assert_eq!(
@@ -146,47 +159,47 @@ async fn bounds_hold() {
         }
     );
 
-    // No group is formed, so proposals pile up: one in flight, four waiting.
+    // The Raft group is not initialised, so proposals pile up: one in flight and four queued.
     let propose = || {
         let core = core.clone();
-        tokio::spawn(async move { core.propose(setting("k", "v")).await })
+        tokio::spawn(async move { core.propose(set_setting("k", "v")).await })
     };
-    let mut waiting = vec![propose()];
-    until("one is in flight", || {
+    let mut proposals = vec![propose()];
+    wait_until("one proposal to be in flight", || {
         (core.metrics().proposals.commands == 1).then_some(())
     })
     .await;
-    waiting.extend((0..4).map(|_| propose()));
-    until("four wait", || {
+    proposals.extend((0..4).map(|_| propose()));
+    wait_until("four proposals to be queued", || {
         (core.metrics().proposals.waiting_commands == 4).then_some(())
     })
     .await;
     assert_eq!(
-        core.propose(setting("k", "v")).await,
+        core.propose(set_setting("k", "v")).await,
         Err(ProposeError::Overloaded)
     );
     core.shutdown().await;
-    for waiting in waiting {
-        let outcome = waiting.await.unwrap();
+    for proposal in proposals {
+        let outcome = proposal.await.unwrap();
         let is_expected = matches!(outcome, Err(ProposeError::Stopped | ProposeError::NotSent));
         assert!(is_expected, "{outcome:?}");
     }
     assert_eq!(
-        core.propose(setting("k", "v")).await,
+        core.propose(set_setting("k", "v")).await,
         Err(ProposeError::Stopped)
     );
     assert_eq!(core.read(|_| ()).await, Err(ReadError::Stopped));
 }
 
 /// One core for all cases of the property test.
-fn shared() -> &'static (Runtime, TestCore) {
+fn shared_core() -> &'static (Runtime, TestCore) {
     static SHARED: OnceLock<(Runtime, TestCore)> = OnceLock::new();
     SHARED.get_or_init(|| {
         let runtime = Runtime::new().unwrap();
         let core = runtime.block_on(async {
             let network = MemoryNetwork::default();
             let core = start(config(1, 1), Arc::new(MemoryEngine::new()), &network).await;
-            form(&core, &[1]).await;
+            form_cluster(&core, &[1]).await;
             core
         });
         (runtime, core)
@@ -197,23 +210,23 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn garbage_is_answered_and_changes_nothing(
+    fn garbage_request_gets_response_and_changes_nothing(
         from in 0..4_u64,
-        sealed in any::<bool>(),
+        is_framed in any::<bool>(),
         garbage in proptest::collection::vec(any::<u8>(), 0..512),
     ) {
-        let (runtime, core) = shared();
-        let request = if sealed {
+        let (runtime, core) = shared_core();
+        let request = if is_framed {
             let format = quorate_model::protocol::frame::Format::new(*b"QPRQ", 1);
-            quorate_model::protocol::frame::seal_raw(format, &garbage)
+            quorate_model::protocol::frame::encode_raw(format, &garbage)
         } else {
             garbage
         };
-        let before = core.read_stale(|state| state.revision()).value;
-        let answer = runtime.block_on(core.handle(NodeId::new(from), Bytes::from(request)));
-        prop_assert_eq!(&answer[..4], b"QPRS");
-        prop_assert_eq!(core.read_stale(|state| state.revision()).value, before);
-        let alive = runtime.block_on(core.read(|state| state.revision()));
-        prop_assert!(alive.is_ok());
+        let revision_before = core.read_stale(|state| state.revision()).value;
+        let response = runtime.block_on(core.handle(NodeId::new(from), Bytes::from(request)));
+        prop_assert_eq!(&response[..4], b"QPRS");
+        prop_assert_eq!(core.read_stale(|state| state.revision()).value, revision_before);
+        let read = runtime.block_on(core.read(|state| state.revision()));
+        prop_assert!(read.is_ok());
     }
 }

@@ -1,4 +1,5 @@
-//! Cores that come, catch up, vote, and go.
+//! Tests of Raft membership changes: adding, promoting and removing nodes, and catching up by
+//! snapshot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,19 +11,19 @@ use quorate_raft_store::MemoryEngine;
 
 use crate::support::*;
 
-/// Snapshots after very little log, and hardly any tail.
-fn eager(id: u64) -> quorate_core::CoreConfig {
+/// A configuration that takes snapshots after very little log and purges almost all of it.
+fn frequent_snapshot_config(id: u64) -> quorate_core::CoreConfig {
     let mut config = config(id, 1);
     config.compaction.min_log_bytes = 16 * 1024;
     config.compaction.tail_entries = 2;
     config
 }
 
-/// The sets of voters in the membership log.
-async fn voters_logged(core: &TestCore) -> Vec<BTreeSet<NodeId>> {
+/// The voter sets recorded in the cluster state's event history, oldest first.
+async fn voter_history(core: &TestCore) -> Vec<BTreeSet<NodeId>> {
     let read = core.read(|state| {
         let events = state.events();
-        let sets = events.filter_map(|(_, event)| match &event.what {
+        let sets = events.filter_map(|(_, event)| match &event.kind {
             EventKind::VotersChanged { voters } => Some(voters.iter().copied().collect()),
             _ => None,
         });
@@ -32,23 +33,30 @@ async fn voters_logged(core: &TestCore) -> Vec<BTreeSet<NodeId>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_catches_up_by_snapshot_votes_and_leaves() {
+async fn learner_catches_up_by_snapshot_and_replaces_a_voter() {
     let network = MemoryNetwork::default();
     let mut cores = Vec::new();
     for id in 1..=4 {
-        cores.push(start(eager(id), Arc::new(MemoryEngine::new()), &network).await);
+        cores.push(
+            start(
+                frequent_snapshot_config(id),
+                Arc::new(MemoryEngine::new()),
+                &network,
+            )
+            .await,
+        );
     }
-    form(&cores[0], &[1, 2, 3]).await;
+    form_cluster(&cores[0], &[1, 2, 3]).await;
     for number in 0..60 {
-        let value = letters(1024, number);
+        let value = random_letters(1024, number);
         cores[number % 3]
-            .propose(setting(&format!("key{number}"), &value))
+            .propose(set_setting(&format!("key{number}"), &value))
             .await
             .unwrap();
     }
-    let leading = leader(&cores).unwrap();
-    until("the leader cut its log", || {
-        (leading.metrics().purged > Some(Revision::new(10))).then_some(())
+    let leader_core = find_leader(&cores).unwrap();
+    wait_until("the leader to purge its log", || {
+        (leader_core.metrics().purged > Some(Revision::new(10))).then_some(())
     })
     .await;
 
@@ -56,64 +64,84 @@ async fn a_learner_catches_up_by_snapshot_votes_and_leaves() {
         .iter()
         .find(|core| core.metrics().role == Role::Follower)
         .unwrap();
-    let refused = follower.add_learner(node(4)).await.unwrap_err();
+    let not_leader_error = follower.add_learner(node(4)).await.unwrap_err();
     assert_eq!(
-        refused,
+        not_leader_error,
         MembershipError::NotLeader {
-            leader: Some(leading.node())
+            leader: Some(leader_core.node())
         }
     );
-    let unknown = leading
+    let unknown_node_error = leader_core
         .change_voters(nodes(&[1, 2, 3, 4]))
         .await
         .unwrap_err();
-    assert_eq!(unknown, MembershipError::UnknownNode { node: node(4) });
+    assert_eq!(
+        unknown_node_error,
+        MembershipError::UnknownNode { node: node(4) }
+    );
 
-    leading.add_learner(node(4)).await.unwrap();
-    leading.add_learner(node(4)).await.unwrap();
-    assert_eq!(leading.metrics().learners, nodes(&[4]));
-    let fresh = &cores[3];
-    until("the learner installed the snapshot", || {
-        fresh.metrics().snapshot
+    leader_core.add_learner(node(4)).await.unwrap();
+    leader_core.add_learner(node(4)).await.unwrap();
+    assert_eq!(leader_core.metrics().learners, nodes(&[4]));
+    let learner = &cores[3];
+    wait_until("the learner to install a snapshot", || {
+        learner.metrics().snapshot
     })
     .await;
     assert_eq!(
-        read_setting(fresh, "key59").await.map(|value| value.len()),
+        read_setting(learner, "key59")
+            .await
+            .map(|value| value.len()),
         Some(1024)
     );
-    assert_eq!(digest(fresh).await, digest(&leading).await);
+    assert_eq!(
+        state_hashes(learner).await,
+        state_hashes(&leader_core).await
+    );
 
-    // Promoted, it can take the place of another.
-    leading.change_voters(nodes(&[1, 2, 3, 4])).await.unwrap();
-    leading.change_voters(nodes(&[1, 2, 3, 4])).await.unwrap();
-    let still = leading.remove(node(4)).await.unwrap_err();
-    assert_eq!(still, MembershipError::StillVoter { node: node(4) });
-    let leaver = (1..=3).find(|id| node(*id) != leading.node()).unwrap();
-    let rest: Vec<u64> = (1..=4).filter(|id| *id != leaver).collect();
-    leading.change_voters(nodes(&rest)).await.unwrap();
-    leading.remove(node(leaver)).await.unwrap();
-    leading.remove(node(leaver)).await.unwrap();
-    let metrics = leading.metrics();
+    // Promote the learner, then remove one of the original voters.
+    leader_core
+        .change_voters(nodes(&[1, 2, 3, 4]))
+        .await
+        .unwrap();
+    leader_core
+        .change_voters(nodes(&[1, 2, 3, 4]))
+        .await
+        .unwrap();
+    let still_voter_error = leader_core.remove(node(4)).await.unwrap_err();
+    assert_eq!(
+        still_voter_error,
+        MembershipError::StillVoter { node: node(4) }
+    );
+    let removed_id = (1..=3).find(|id| node(*id) != leader_core.node()).unwrap();
+    let remaining_ids: Vec<u64> = (1..=4).filter(|id| *id != removed_id).collect();
+    leader_core
+        .change_voters(nodes(&remaining_ids))
+        .await
+        .unwrap();
+    leader_core.remove(node(removed_id)).await.unwrap();
+    leader_core.remove(node(removed_id)).await.unwrap();
+    let metrics = leader_core.metrics();
     assert_eq!(
         (metrics.voters, metrics.learners),
-        (nodes(&rest), nodes(&[]))
+        (nodes(&remaining_ids), nodes(&[]))
     );
-    // Once for each other set, whatever was asked twice and went by a joint one.
-    let expected = [nodes(&[1, 2, 3, 4]), nodes(&rest)];
-    for core in cores.iter().filter(|core| core.node() != node(leaver)) {
-        assert_eq!(voters_logged(core).await, expected);
+    // Each distinct voter set is recorded once, despite repeated calls and joint configurations.
+    let expected = [nodes(&[1, 2, 3, 4]), nodes(&remaining_ids)];
+    for core in cores.iter().filter(|core| core.node() != node(removed_id)) {
+        assert_eq!(voter_history(core).await, expected);
     }
 
-    // Without the leaver and the leader, the new voter is part of the majority.
-    let gone = cores
+    // With the removed node and the leader stopped, a quorum needs the new voter.
+    let removed_index = cores
         .iter()
-        .position(|core| core.node() == node(leaver))
+        .position(|core| core.node() == node(removed_id))
         .unwrap();
-    stop(cores.remove(gone), &network).await;
-    cores.retain(|core| core.node() != leading.node());
-    stop(leading, &network).await;
+    stop(cores.remove(removed_index), &network).await;
+    cores.retain(|core| core.node() != leader_core.node());
+    stop(leader_core, &network).await;
     cores[0]
-        .propose(setting("with", "the new one"))
+        .propose(set_setting("with", "the new one"))
         .await
         .unwrap();
     for core in &cores {
@@ -128,86 +156,110 @@ async fn a_learner_catches_up_by_snapshot_votes_and_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_removes_itself_steps_down() {
+async fn leader_steps_down_after_removing_itself() {
     let network = MemoryNetwork::default();
     let mut cores = Vec::new();
     for id in 1..=3 {
-        cores.push(start(eager(id), Arc::new(MemoryEngine::new()), &network).await);
+        cores.push(
+            start(
+                frequent_snapshot_config(id),
+                Arc::new(MemoryEngine::new()),
+                &network,
+            )
+            .await,
+        );
     }
-    form(&cores[0], &[1, 2, 3]).await;
-    let leading = leader(&cores).unwrap();
-    let rest: Vec<u64> = (1..=3).filter(|id| node(*id) != leading.node()).collect();
-    // Without a vote it leads on, until it is removed for good. It may lose its
-    // leadership before it sees the end of that.
-    leading.change_voters(nodes(&rest)).await.unwrap();
-    leading
-        .propose(setting("k", "led by a learner"))
+    form_cluster(&cores[0], &[1, 2, 3]).await;
+    let leader_core = find_leader(&cores).unwrap();
+    let remaining_ids: Vec<u64> = (1..=3)
+        .filter(|id| node(*id) != leader_core.node())
+        .collect();
+    // A leader demoted to learner keeps leading until it is removed. It may lose leadership before
+    // it sees the removal complete.
+    leader_core
+        .change_voters(nodes(&remaining_ids))
         .await
         .unwrap();
-    match leading.remove(leading.node()).await {
+    leader_core
+        .propose(set_setting("k", "led by a learner"))
+        .await
+        .unwrap();
+    match leader_core.remove(leader_core.node()).await {
         Ok(()) | Err(MembershipError::NotLeader { .. }) => {}
         Err(error) => panic!("{error}"),
     }
-    // Outside the group, it does not change it while it still seems to lead.
-    let outside = leading.add_learner(leading.node()).await;
-    let refused = matches!(outside, Err(MembershipError::NotLeader { .. }));
-    assert!(refused, "{outside:?}");
+    // Once removed, it must not change the membership even if it still appears to be leader.
+    let result = leader_core.add_learner(leader_core.node()).await;
+    let is_refused = matches!(result, Err(MembershipError::NotLeader { .. }));
+    assert!(is_refused, "{result:?}");
     let others: Vec<_> = cores
         .iter()
-        .filter(|core| core.node() != leading.node())
+        .filter(|core| core.node() != leader_core.node())
         .cloned()
         .collect();
-    let next = until("another one leads", || leader(&others)).await;
-    until("the removed one stepped down", || {
-        (leading.metrics().role == Role::Learner).then_some(())
+    let new_leader = wait_until("a new leader", || find_leader(&others)).await;
+    wait_until("the removed leader to step down", || {
+        (leader_core.metrics().role == Role::Learner).then_some(())
     })
     .await;
-    assert_eq!(leading.metrics().leader, None);
-    next.remove(leading.node()).await.unwrap();
-    next.propose(setting("k", "v")).await.unwrap();
-    assert_eq!(next.metrics().voters, nodes(&rest));
+    assert_eq!(leader_core.metrics().leader, None);
+    new_leader.remove(leader_core.node()).await.unwrap();
+    new_leader.propose(set_setting("k", "v")).await.unwrap();
+    assert_eq!(new_leader.metrics().voters, nodes(&remaining_ids));
     for core in cores {
         stop(core, &network).await;
     }
 }
 
-/// A core that was away long enough for its log to be cut elsewhere.
+/// The follower is partitioned until the leader has purged the entries that it is missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_core_that_was_away_is_sent_a_snapshot() {
+async fn lagging_follower_catches_up_by_snapshot() {
     let network = MemoryNetwork::default();
     let mut cores = Vec::new();
     for id in 1..=3 {
-        cores.push(start(eager(id), Arc::new(MemoryEngine::new()), &network).await);
+        cores.push(
+            start(
+                frequent_snapshot_config(id),
+                Arc::new(MemoryEngine::new()),
+                &network,
+            )
+            .await,
+        );
     }
-    form(&cores[0], &[1, 2, 3]).await;
-    let away = cores
+    form_cluster(&cores[0], &[1, 2, 3]).await;
+    let follower = cores
         .iter()
         .find(|core| core.metrics().role == Role::Follower)
         .unwrap()
         .clone();
-    network.cut_off(away.node(), true);
-    let leading = leader(&cores).unwrap();
-    let behind = away.metrics().last_log;
+    network.set_isolated(follower.node(), true);
+    let leader_core = find_leader(&cores).unwrap();
+    let follower_last_log = follower.metrics().last_log;
     for number in 0..60 {
-        let value = letters(1024, number);
-        leading
-            .propose(setting(&format!("key{number}"), &value))
+        let value = random_letters(1024, number);
+        leader_core
+            .propose(set_setting(&format!("key{number}"), &value))
             .await
             .unwrap();
     }
-    until("the leader cut its log", || {
-        (leading.metrics().purged > behind).then_some(())
+    wait_until("the leader to purge its log", || {
+        (leader_core.metrics().purged > follower_last_log).then_some(())
     })
     .await;
-    network.cut_off(away.node(), false);
-    in_time("caught up", async {
+    network.set_isolated(follower.node(), false);
+    with_timeout("the follower to catch up", async {
         assert_eq!(
-            read_setting(&away, "key59").await.map(|value| value.len()),
+            read_setting(&follower, "key59")
+                .await
+                .map(|value| value.len()),
             Some(1024)
         );
     })
     .await;
-    assert_eq!(digest(&away).await, digest(&leading).await);
+    assert_eq!(
+        state_hashes(&follower).await,
+        state_hashes(&leader_core).await
+    );
     for core in cores {
         stop(core, &network).await;
     }

@@ -1,4 +1,4 @@
-//! A core that starts again knows what it answered before.
+//! Tests that a restarted Raft leader never serves a read older than a write that it acknowledged.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,20 +8,20 @@ use quorate_core::{MemoryNetwork, ReadError};
 use quorate_raft_store::{Engine, MemoryEngine, Tree, Write};
 
 use crate::support::{
-    Meddler, config, form, leader, letters, node, read_setting, setting, start, start_over, stop,
-    until,
+    LossyLink, config, find_leader, form_cluster, node, random_letters, read_setting, set_setting,
+    start, start_with_link, stop, wait_until,
 };
 
-/// The value, and with it every append of its entry, is larger than this.
-const LARGE: usize = 4 * 1024;
-/// Under which the store notes how far the log is committed.
-const COMMITTED: &[u8] = b"committed";
+/// Size of the final value. Only appends that carry its entry are larger than this.
+const LARGE_VALUE_BYTES: usize = 4 * 1024;
+/// The store key under which the commit index is persisted.
+const COMMIT_INDEX_KEY: &[u8] = b"committed";
 
-/// A leader that starts again leads on, without an entry of its own that would
-/// tell it what is committed, and what its disk tells may be old. Here it tells of
-/// the entry before the last, and no follower can say that it has the last.
+/// A restarted leader resumes its term without committing a new entry, and its stored commit index
+/// may be stale. Here that index precedes the last write, and the followers' acknowledgements of
+/// that write are dropped.
 #[tokio::test]
-async fn a_leader_that_starts_again_reads_what_it_acknowledged() {
+async fn restarted_leader_reads_its_acknowledged_writes() {
     let network = MemoryNetwork::default();
     let mut engines: Vec<Arc<dyn Engine>> = Vec::new();
     let mut cores = Vec::new();
@@ -30,46 +30,57 @@ async fn a_leader_that_starts_again_reads_what_it_acknowledged() {
         engines.push(engine.clone());
         cores.push(start(config(id, 1), engine, &network).await);
     }
-    form(&cores[0], &[1, 2, 3]).await;
-    let id = until("a leader", || leader(&cores)).await.node().get();
-    let at = usize::try_from(id - 1).unwrap();
-    let engine = engines.remove(at);
-    let leading = cores.remove(at);
-    // A commit is noted with the sync of the next entry.
+    form_cluster(&cores[0], &[1, 2, 3]).await;
+    let id = wait_until("a leader", || find_leader(&cores))
+        .await
+        .node()
+        .get();
+    let leader_index = usize::try_from(id - 1).unwrap();
+    let engine = engines.remove(leader_index);
+    let leader_core = cores.remove(leader_index);
+    // The commit index is persisted with the next entry's sync, so write twice.
     for value in ["older", "old"] {
-        leading.propose(setting("key", value)).await.unwrap();
+        leader_core
+            .propose(set_setting("key", value))
+            .await
+            .unwrap();
     }
-    let note = Write::Put {
+    let old_commit_index = Write::Put {
         tree: Tree::Meta,
-        key: COMMITTED.to_vec(),
-        value: engine.get(Tree::Meta, COMMITTED).unwrap().unwrap(),
+        key: COMMIT_INDEX_KEY.to_vec(),
+        value: engine.get(Tree::Meta, COMMIT_INDEX_KEY).unwrap().unwrap(),
     };
-    let value = letters(LARGE, 1);
-    leading.propose(setting("key", &value)).await.unwrap();
-    stop(leading, &network).await;
-    engine.write(vec![note]).unwrap();
+    let value = random_letters(LARGE_VALUE_BYTES, 1);
+    leader_core
+        .propose(set_setting("key", &value))
+        .await
+        .unwrap();
+    stop(leader_core, &network).await;
+    engine.write(vec![old_commit_index]).unwrap();
 
-    let are_lost = Arc::new(AtomicBool::new(true));
-    let loses = Arc::clone(&are_lost);
-    let link = Arc::new(Meddler {
+    let drop_responses = Arc::new(AtomicBool::new(true));
+    let link_drop_responses = Arc::clone(&drop_responses);
+    let link = Arc::new(LossyLink {
         inner: network.link(node(id)),
         requests: Mutex::default(),
-        loses_answer: Box::new(move |request| {
-            loses.load(Ordering::Relaxed) && request.len() > LARGE
+        should_drop_response: Box::new(move |request| {
+            link_drop_responses.load(Ordering::Relaxed) && request.len() > LARGE_VALUE_BYTES
         }),
     });
-    let core = start_over(config(id, 2), engine, &network, link).await;
-    let soon = Duration::from_secs(1);
-    let early = core
-        .read_within(soon, |state| state.view().setting("key").map(str::to_owned))
+    let core = start_with_link(config(id, 2), engine, &network, link).await;
+    let short_timeout = Duration::from_secs(1);
+    let early_read = core
+        .read_with_timeout(short_timeout, |state| {
+            state.view().setting("key").map(str::to_owned)
+        })
         .await;
-    match early {
+    match early_read {
         Err(ReadError::Timeout) => {}
-        // Another core leads, if this machine was very slow.
+        // On a very slow machine another node may have become leader.
         Ok(read) if read.value.as_ref() == Some(&value) => {}
-        stale => panic!("it can't know yet, and says {stale:?}"),
+        stale => panic!("expected a timeout or the latest value, got {stale:?}"),
     }
-    are_lost.store(false, Ordering::Relaxed);
+    drop_responses.store(false, Ordering::Relaxed);
     assert_eq!(read_setting(&core, "key").await, Some(value));
     cores.push(core);
     for core in cores {

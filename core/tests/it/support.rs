@@ -1,4 +1,4 @@
-//! A cluster of cores in this process.
+//! Helpers for running a cluster of cores (Raft members) in one process.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -20,8 +20,8 @@ use quorate_raft_store::Engine;
 
 pub(crate) type TestCore = Core;
 
-/// Long enough for a loaded machine; nothing waits for it when all is well.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous enough for a loaded machine; passing tests never wait this long.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn node(id: u64) -> NodeId {
     NodeId::new(id)
@@ -36,10 +36,10 @@ pub(crate) fn config(id: u64, incarnation: u64) -> CoreConfig {
     let mut config = CoreConfig::new(node(id), Incarnation::new(incarnation), slot);
     config.hash_seed = id;
     // Election timeouts scale with this: a scheduling stall must not depose the leader.
-    config.heartbeat = Duration::from_millis(250);
-    config.propose_deadline = PATIENCE;
-    config.read_deadline = PATIENCE;
-    config.membership_deadline = PATIENCE;
+    config.heartbeat_interval = Duration::from_millis(250);
+    config.propose_timeout = TEST_TIMEOUT;
+    config.read_timeout = TEST_TIMEOUT;
+    config.membership_timeout = TEST_TIMEOUT;
     config
 }
 
@@ -49,10 +49,10 @@ pub(crate) async fn start(
     network: &MemoryNetwork,
 ) -> TestCore {
     let link = network.link(config.node);
-    start_over(config, engine, network, link).await
+    start_with_link(config, engine, network, link).await
 }
 
-pub(crate) async fn start_over(
+pub(crate) async fn start_with_link(
     config: CoreConfig,
     engine: Arc<dyn Engine>,
     network: &MemoryNetwork,
@@ -86,42 +86,44 @@ pub(crate) fn member(id: u64) -> Member {
     }
 }
 
-/// Forms the group and the cluster in it.
-pub(crate) async fn form(first: &TestCore, ids: &[u64]) {
+/// Initialises the Raft group, then creates the cluster with `ids` as its first members.
+pub(crate) async fn form_cluster(first: &TestCore, ids: &[u64]) {
     first.form(nodes(ids)).await.unwrap();
-    let form = Command::Form {
+    let command = Command::Form {
         id: ClusterId::new(1),
         name: ClusterName::new("test").unwrap(),
         founders: ids.iter().map(|id| member(*id)).collect(),
     };
-    first.propose(form).await.unwrap();
+    first.propose(command).await.unwrap();
 }
 
-pub(crate) fn setting(key: &str, value: &str) -> Command {
+pub(crate) fn set_setting(key: &str, value: &str) -> Command {
     Command::SetSetting {
         key: key.to_owned(),
         value: value.to_owned(),
     }
 }
 
-/// So many letters that no packing makes much fewer.
-pub(crate) fn letters(count: usize, seed: usize) -> String {
+/// Returns `count` pseudo-random letters, which compress poorly.
+pub(crate) fn random_letters(count: usize, seed: usize) -> String {
     let mut state = seed as u64;
-    let letter = || {
+    let next_letter = || {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (state ^ (state >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         char::from(b'a' + ((mixed >> 40) % 26) as u8)
     };
-    std::iter::repeat_with(letter).take(count).collect()
+    std::iter::repeat_with(next_letter).take(count).collect()
 }
 
+/// A command that makes the proposing node the owner of an MQTT client ID.
 pub(crate) fn claim(client: &str) -> Command {
     Command::Claim {
         client: ClientId::new(client).unwrap(),
-        expected: None,
+        expected_epoch: None,
     }
 }
 
+/// A command that marks the proposing node as up with a new incarnation (restart counter).
 pub(crate) fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
@@ -137,63 +139,67 @@ pub(crate) async fn read_setting(core: &TestCore, key: &str) -> Option<String> {
     read.unwrap().value
 }
 
-pub(crate) async fn digest(core: &TestCore) -> (Digest, Digest) {
-    let read = core.read(|state| (state.digest(), state.chain())).await;
+/// Returns the hash of the state's tables and the hash chained over all applied entries.
+pub(crate) async fn state_hashes(core: &TestCore) -> (Digest, Digest) {
+    let read = core
+        .read(|state| (state.digest(), state.chain_hash()))
+        .await;
     read.unwrap().value
 }
 
-pub(crate) fn leader(cores: &[TestCore]) -> Option<TestCore> {
+pub(crate) fn find_leader(cores: &[TestCore]) -> Option<TestCore> {
     cores
         .iter()
         .find(|core| core.metrics().role == Role::Leader)
         .cloned()
 }
 
-pub(crate) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let look = async {
+/// Polls `check` until it returns a value. Panics after `TEST_TIMEOUT`.
+pub(crate) async fn wait_until<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let polling = async {
         loop {
-            if let Some(found) = look() {
-                return found;
+            if let Some(value) = check() {
+                return value;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    match tokio::time::timeout(PATIENCE, look).await {
-        Ok(found) => found,
-        Err(_) => panic!("in {PATIENCE:?} never: {what}"),
-    }
-}
-
-pub(crate) async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, future).await {
+    match tokio::time::timeout(TEST_TIMEOUT, polling).await {
         Ok(value) => value,
-        Err(_) => panic!("in {PATIENCE:?} never: {what}"),
+        Err(_) => panic!("timed out after {TEST_TIMEOUT:?} waiting for {description}"),
     }
 }
 
-/// A link whose calls can be listened to, and whose answers can be lost.
-pub(crate) struct Meddler {
+pub(crate) async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(TEST_TIMEOUT, future).await {
+        Ok(value) => value,
+        Err(_) => panic!("timed out after {TEST_TIMEOUT:?} waiting for {description}"),
+    }
+}
+
+/// A link that records its requests and can drop responses after the peer has handled the request.
+pub(crate) struct LossyLink {
     pub(crate) inner: Arc<dyn Link>,
     pub(crate) requests: Mutex<Vec<Bytes>>,
-    pub(crate) loses_answer: Box<dyn Fn(&Bytes) -> bool + Send + Sync>,
+    pub(crate) should_drop_response: Box<dyn Fn(&Bytes) -> bool + Send + Sync>,
 }
 
-impl Link for Meddler {
+impl Link for LossyLink {
     fn call(
         &self,
         to: NodeId,
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
-        let loses = (self.loses_answer)(&request);
+        let drop_response = (self.should_drop_response)(&request);
         self.requests.lock().unwrap().push(request.clone());
         let call = self.inner.call(to, request, timeout);
         Box::pin(async move {
-            let answer = call.await;
-            if loses {
+            let response = call.await;
+            if drop_response {
                 return Err(LinkError::Timeout { to, timeout_ms: 0 });
             }
-            answer
+            response
         })
     }
 }

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: quorate
-description: An MQTT broker cluster of a few cores and any number of replicants
+description: A clustered MQTT broker with Raft-based core nodes and stateless replicant nodes
 type: application
 version: 0.1.0
 appVersion: 0.1.0

@@ -1,59 +1,65 @@
-# With these values, the chart gives what is in deploy/kubernetes, and a secret for the cookie.
+# Default values of the Quorate chart. They render the manifests in deploy/kubernetes, plus a Secret
+# for the cookie. See docs/guides/deploy.md.
 
 image:
   repository: quorate
   tag: latest
   pullPolicy: IfNotPresent
-  # As [{ name: SECRET }].
+  # Example: [{ name: registry-credentials }]
   pullSecrets: []
 
-# What the names of services end with, after "svc.".
+# DNS domain of the Kubernetes cluster: the part of a service name after "svc.".
 clusterDomain: cluster.local
 
+# The shared secret that admits nodes to the cluster.
 cookie:
-  # A secret with the key "cookie". Without one, the chart makes one up at the first installation.
-  # Tools that only render the chart, like Argo CD, would have a new one each time: give them one.
+  # Name of a Secret with the key "cookie". If empty, the chart generates one on first install.
+  # Set this with tools that only render the chart, such as Argo CD: they would otherwise generate
+  # a new cookie on every render.
   existingSecret: ""
 
+# Cores store the cluster state and replicate it with Raft.
 cores:
-  # 1, 3, 5 or 7. How to have fewer than before: docs/discovery.md, k8s.
+  # 1, 3, 5 or 7. Before scaling down, see the Kubernetes section of docs/guides/discovery.md.
   count: 3
-  # With how many the cluster is formed at the first start: more than half of the count. Leave it as
-  # it is when the count changes.
+  # Number of cores required to form the cluster on first start. Must be more than half of `count`
+  # and at most `count`. Leave it unchanged when scaling later.
   bootstrapExpect: 3
   storage:
     size: 10Gi
-    # That of the cluster, if it is empty.
+    # StorageClass name. If empty, the Kubernetes cluster's default is used.
     class: ""
-  # All cores hold what clients leave behind, and would be ended together if it were too much:
-  # docs/operate.md, Memory, says how much it is, and by which settings to bound it.
+  # Every core holds all persistent sessions and retained messages, so a memory limit that is too
+  # low gets all cores OOM-killed together. See docs/guides/deploy.md for memory sizing.
   resources:
     requests: { cpu: 250m, memory: 256Mi }
     limits: { memory: 2Gi }
-  # Of cores alone, as below.
+  # Configuration for cores only. Overrides the top-level `settings`.
   settings: {}
 
+# Replicants serve MQTT clients.
 replicants:
   count: 3
   resources:
     requests: { cpu: 250m, memory: 256Mi }
     limits: { memory: 2Gi }
+  # Configuration for replicants only. Overrides the top-level `settings`.
   settings: {}
 
-# Keys of the configuration of all nodes, like "mqtt.max_packet_size": "2MB". They go before those that
+# Configuration for all nodes, for example "mqtt.max_packet_size": "2MB". Overrides the keys that
 # the chart sets.
 settings: {}
 
-# Of all pods: what settings refer to, as certificates, and containers beside the node. Its metrics
-# are at 127.0.0.1:18083/metrics for them alone.
+# Extra volumes (for TLS certificates, for example) and sidecar containers, added to all pods.
+# Metrics are served only on 127.0.0.1:18083/metrics, so scraping them requires a sidecar.
 volumes: []
 volumeMounts: []
 containers: []
 
-# Where MQTT clients find the replicants.
+# The Service through which MQTT clients reach the replicants.
 service:
   type: ClusterIP
   annotations: {}
-  # One for each listener in the settings.
+  # One entry per MQTT listener configured in `settings`.
   ports:
     - { name: mqtt, port: 1883, protocol: TCP, targetPort: mqtt }

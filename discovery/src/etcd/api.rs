@@ -1,4 +1,5 @@
-//! The JSON form of etcd's v3 API. Keys and values are base64 in it, and numbers are strings.
+//! A client for the JSON gateway of etcd's v3 API, with authentication and failover between
+//! servers. The gateway encodes keys and values in base64, and 64-bit integers as strings.
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -9,64 +10,65 @@ use serde_json::json;
 use tokio::sync::Mutex;
 
 use crate::etcd::EtcdConfig;
-use crate::http::{Ask, HttpError};
+use crate::http::{HttpError, HttpRequest};
 
-pub(super) struct Api {
+pub(super) struct EtcdClient {
     pub(super) config: EtcdConfig,
     session: Mutex<Session>,
 }
 
 #[derive(Debug, Default)]
 struct Session {
-    /// Which server is asked first: the one that answered last.
-    server: usize,
+    /// Index of the server to try first, normally the last one that responded.
+    preferred_server: usize,
+    /// Cached authentication token.
     token: Option<String>,
 }
 
-/// Why etcd has not done what it was asked.
+/// Why an etcd request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum EtcdError {
-    #[error("no etcd server answers: {0}")]
+    #[error("no etcd server is available: {0}")]
     Unreachable(String),
     #[error("{0}")]
-    Distrusted(String),
-    #[error("etcd does not let this node in: {0}")]
+    Tls(String),
+    #[error("etcd denied access: {0}")]
     Denied(String),
-    #[error("etcd refuses: {0}")]
-    Refused(String),
+    #[error("etcd request failed: {0}")]
+    Rejected(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Pair {
+pub(super) struct KeyValue {
     pub(super) key: String,
     pub(super) value: String,
 }
 
-/// A lease by its id.
-pub(super) type Lease = String;
+/// The ID of an etcd lease.
+pub(super) type LeaseId = String;
 
 #[derive(Deserialize)]
-struct Raw {
+struct EncodedKeyValue {
     key: String,
     #[serde(default)]
     value: String,
 }
 
 #[derive(Deserialize)]
-struct Range {
+struct RangeResponse {
     #[serde(default)]
-    kvs: Vec<Raw>,
+    kvs: Vec<EncodedKeyValue>,
 }
 
 #[derive(Deserialize, Default)]
-struct Complaint {
+struct ErrorResponse {
     #[serde(default)]
     message: String,
     #[serde(default)]
     code: u32,
 }
 
-/// gRPC's words for it.
+// gRPC status codes.
 const UNAUTHENTICATED: u32 = 16;
 const PERMISSION_DENIED: u32 = 7;
 const INVALID_ARGUMENT: u32 = 3;
@@ -74,7 +76,7 @@ const NOT_FOUND: u32 = 5;
 const UNAVAILABLE: u32 = 14;
 const DEADLINE_EXCEEDED: u32 = 4;
 
-impl Api {
+impl EtcdClient {
     pub(super) fn new(config: EtcdConfig) -> Self {
         Self {
             config,
@@ -82,70 +84,80 @@ impl Api {
         }
     }
 
-    /// All pairs whose keys begin so.
-    pub(super) async fn list(&self, prefix: &str) -> Result<Vec<Pair>, EtcdError> {
-        // The end of a range is the first key that no longer begins so.
+    /// Returns all entries whose key starts with `prefix`.
+    pub(super) async fn list(&self, prefix: &str) -> Result<Vec<KeyValue>, EtcdError> {
+        // The range end is exclusive: the prefix with its last byte incremented.
         let mut end = prefix.as_bytes().to_vec();
         if let Some(last) = end.last_mut() {
             *last += 1;
         }
         let request = json!({ "key": encode(prefix), "range_end": BASE64.encode(&end) });
-        let range: Range = self.call("/v3/kv/range", &request).await?;
-        Ok(range.kvs.into_iter().filter_map(Raw::decode).collect())
+        let range: RangeResponse = self.call("/v3/kv/range", &request).await?;
+        Ok(range
+            .kvs
+            .into_iter()
+            .filter_map(EncodedKeyValue::decode)
+            .collect())
     }
 
-    pub(super) async fn grant(&self, seconds: u64) -> Result<Lease, EtcdError> {
+    pub(super) async fn grant(&self, seconds: u64) -> Result<LeaseId, EtcdError> {
         #[derive(Deserialize)]
-        struct Granted {
+        struct GrantResponse {
             #[serde(rename = "ID")]
             id: String,
         }
         let request = json!({ "TTL": seconds.to_string() });
-        let granted: Granted = self.call("/v3/lease/grant", &request).await?;
-        Ok(granted.id)
+        let response: GrantResponse = self.call("/v3/lease/grant", &request).await?;
+        Ok(response.id)
     }
 
-    /// Whether the lease still lives.
-    pub(super) async fn keep_alive(&self, lease: &Lease) -> Result<bool, EtcdError> {
+    /// Renews the lease. Returns `false` if it has already expired.
+    pub(super) async fn keep_alive(&self, lease: &LeaseId) -> Result<bool, EtcdError> {
         #[derive(Deserialize)]
-        struct Kept {
-            result: KeptResult,
+        struct KeepAliveResponse {
+            result: KeepAliveResult,
         }
         #[derive(Deserialize)]
-        struct KeptResult {
+        struct KeepAliveResult {
             #[serde(rename = "TTL", default)]
             ttl: String,
         }
         let request = json!({ "ID": lease });
-        let kept: Kept = self.call("/v3/lease/keepalive", &request).await?;
-        Ok(!matches!(kept.result.ttl.as_str(), "" | "0"))
+        let response: KeepAliveResponse = self.call("/v3/lease/keepalive", &request).await?;
+        Ok(!matches!(response.result.ttl.as_str(), "" | "0"))
     }
 
-    /// With it go the keys that it holds.
-    pub(super) async fn revoke(&self, lease: &Lease) -> Result<(), EtcdError> {
+    /// Revokes the lease, which deletes the keys attached to it.
+    pub(super) async fn revoke(&self, lease: &LeaseId) -> Result<(), EtcdError> {
         let request = json!({ "ID": lease });
         let _: serde_json::Value = self.call("/v3/lease/revoke", &request).await?;
         Ok(())
     }
 
-    pub(super) async fn put(&self, key: &str, value: &str, lease: &Lease) -> Result<(), EtcdError> {
+    pub(super) async fn put(
+        &self,
+        key: &str,
+        value: &str,
+        lease: &LeaseId,
+    ) -> Result<(), EtcdError> {
         let request = json!({ "key": encode(key), "value": encode(value), "lease": lease });
         let _: serde_json::Value = self.call("/v3/kv/put", &request).await?;
         Ok(())
     }
 
-    /// Writes it if there is nothing; what stands there then.
-    pub(super) async fn create(&self, key: &str, value: &str) -> Result<String, EtcdError> {
+    /// Writes `value` only if `key` does not exist. Returns the value that the key holds
+    /// afterwards.
+    pub(super) async fn put_if_absent(&self, key: &str, value: &str) -> Result<String, EtcdError> {
         #[derive(Deserialize)]
-        struct Decided {
+        struct TxnResponse {
             #[serde(default)]
             succeeded: bool,
             #[serde(default)]
-            responses: Vec<Response>,
+            responses: Vec<ResponseOp>,
         }
         #[derive(Deserialize)]
-        struct Response {
-            response_range: Option<Range>,
+        struct ResponseOp {
+            response_range: Option<RangeResponse>,
         }
         let request = json!({
             "compare": [{
@@ -154,17 +166,23 @@ impl Api {
             "success": [{ "request_put": { "key": encode(key), "value": encode(value) } }],
             "failure": [{ "request_range": { "key": encode(key) } }],
         });
-        let decided: Decided = self.call("/v3/kv/txn", &request).await?;
-        if decided.succeeded {
+        let txn: TxnResponse = self.call("/v3/kv/txn", &request).await?;
+        if txn.succeeded {
             return Ok(value.to_owned());
         }
-        let ranges = decided
+        let ranges = txn
             .responses
             .into_iter()
-            .filter_map(|it| it.response_range);
-        let mut found = ranges.flat_map(|range| range.kvs).filter_map(Raw::decode);
-        let found = found.next().map(|pair| pair.value);
-        found.ok_or_else(|| EtcdError::Refused(String::from("a key is neither there nor absent")))
+            .filter_map(|response| response.response_range);
+        let mut entries = ranges
+            .flat_map(|range| range.kvs)
+            .filter_map(EncodedKeyValue::decode);
+        let existing = entries.next().map(|entry| entry.value);
+        existing.ok_or_else(|| {
+            EtcdError::Rejected(String::from(
+                "transaction neither created nor returned the key",
+            ))
+        })
     }
 
     async fn call<T: DeserializeOwned>(
@@ -173,114 +191,128 @@ impl Api {
         request: &impl Serialize,
     ) -> Result<T, EtcdError> {
         let body = serde_json::to_vec(request);
-        let body = body.map_err(|error| EtcdError::Refused(error.to_string()))?;
+        let body = body.map_err(|error| EtcdError::Rejected(error.to_string()))?;
         let mut session = self.session.lock().await;
         if let Some(token) = session.token.clone() {
             match self
-                .ask(&mut session.server, path, Some(token), &body)
+                .send_with_failover(&mut session.preferred_server, path, Some(token), &body)
                 .await
             {
-                // A token lasts for minutes; then there has to be another one.
+                // Tokens expire after a few minutes; authenticate again.
                 Err(EtcdError::Denied(_)) => session.token = None,
-                answer => return parse(&answer?),
+                response => return parse(&response?),
             }
         }
-        if self.config.user.is_some() {
-            session.token = Some(self.authenticate(&mut session.server).await?);
+        if self.config.credentials.is_some() {
+            session.token = Some(self.authenticate(&mut session.preferred_server).await?);
         }
         let token = session.token.clone();
-        let answer = self.ask(&mut session.server, path, token, &body).await;
-        parse(&answer?)
+        let response = self
+            .send_with_failover(&mut session.preferred_server, path, token, &body)
+            .await;
+        parse(&response?)
     }
 
-    async fn authenticate(&self, server: &mut usize) -> Result<String, EtcdError> {
+    async fn authenticate(&self, preferred_server: &mut usize) -> Result<String, EtcdError> {
         #[derive(Deserialize)]
-        struct Welcome {
+        struct AuthResponse {
             token: String,
         }
-        let (name, password) = self.config.user.clone().unwrap_or_default();
+        let (name, password) = self.config.credentials.clone().unwrap_or_default();
         let request = json!({ "name": name, "password": password }).to_string();
-        let answer = self.ask(server, "/v3/auth/authenticate", None, request.as_bytes());
-        let welcome: Welcome = parse(&answer.await?)?;
-        Ok(welcome.token)
+        let response = self.send_with_failover(
+            preferred_server,
+            "/v3/auth/authenticate",
+            None,
+            request.as_bytes(),
+        );
+        let auth: AuthResponse = parse(&response.await?)?;
+        Ok(auth.token)
     }
 
-    /// One server after the other, until one can say.
-    async fn ask(
+    /// Sends the request to each server in turn, starting at `preferred_server`, until one is
+    /// available.
+    async fn send_with_failover(
         &self,
-        first: &mut usize,
+        preferred_server: &mut usize,
         path: &str,
         token: Option<String>,
         body: &[u8],
     ) -> Result<Bytes, EtcdError> {
         let servers = &self.config.servers;
-        let (mut reasons, mut is_distrusted) = (Vec::new(), false);
-        let begin = *first;
-        for turn in 0..servers.len() {
-            let at = (begin + turn) % servers.len();
-            // Whoever asks may not wait for as long as this one takes.
-            *first = at + 1;
-            let ask = Ask {
+        let (mut reasons, mut has_tls_error) = (Vec::new(), false);
+        let start = *preferred_server;
+        for attempt in 0..servers.len() {
+            let index = (start + attempt) % servers.len();
+            // Advance before awaiting: if the caller times out and drops this future, the next
+            // request starts with another server.
+            *preferred_server = index + 1;
+            let request = HttpRequest {
                 method: Method::POST,
                 path,
                 authorization: token.clone(),
                 body: body.to_vec(),
             };
-            let why = match servers[at].ask(&self.config.files, ask).await {
-                Ok(answer) if answer.status == StatusCode::OK => {
-                    *first = at;
-                    return Ok(answer.body);
+            let reason = match servers[index]
+                .request(&self.config.tls_files, request)
+                .await
+            {
+                Ok(response) if response.status == StatusCode::OK => {
+                    *preferred_server = index;
+                    return Ok(response.body);
                 }
-                Ok(answer) => match complaint(answer.status, &answer.body) {
-                    EtcdError::Unreachable(why) => format!("{}: {why}", servers[at]),
+                Ok(response) => match classify_error(response.status, &response.body) {
+                    EtcdError::Unreachable(reason) => format!("{}: {reason}", servers[index]),
                     error => return Err(error),
                 },
                 Err(error @ HttpError::File { .. }) => {
                     return Err(EtcdError::Denied(error.to_string()));
                 }
                 Err(error) => {
-                    is_distrusted |= matches!(error, HttpError::Tls { .. });
+                    has_tls_error |= matches!(error, HttpError::Tls { .. });
                     error.to_string()
                 }
             };
-            reasons.push(why);
+            reasons.push(reason);
         }
         let reasons = reasons.join("; ");
-        Err(match is_distrusted {
-            true => EtcdError::Distrusted(reasons),
+        Err(match has_tls_error {
+            true => EtcdError::Tls(reasons),
             false => EtcdError::Unreachable(reasons),
         })
     }
 }
 
-fn complaint(status: StatusCode, body: &[u8]) -> EtcdError {
-    // It says so as text, whatever was asked: it would take the name for that of a user.
+fn classify_error(status: StatusCode, body: &[u8]) -> EtcdError {
+    // With authentication enabled, the gateway rejects client certificates that have a Common Name,
+    // which etcd would treat as a user name. This error is plain text, not JSON.
     if body.starts_with(b"CommonName of client") {
-        let why = "it has users, and then takes no certificate that has a common name";
-        return EtcdError::Denied(String::from(why));
+        let reason =
+            "client certificates with a Common Name are rejected when authentication is enabled";
+        return EtcdError::Denied(String::from(reason));
     }
-    let complaint: Complaint = serde_json::from_slice(body).unwrap_or_default();
-    let message = match complaint.message.as_str() {
+    let response: ErrorResponse = serde_json::from_slice(body).unwrap_or_default();
+    let message = match response.message.as_str() {
         "" => format!("status {status}"),
         message => message.to_owned(),
     };
-    match complaint.code {
+    match response.code {
         UNAUTHENTICATED | PERMISSION_DENIED => EtcdError::Denied(message),
-        // A wrong password, and none where one is needed.
+        // etcd uses this code for wrong or missing credentials.
         INVALID_ARGUMENT if message.contains("auth") || message.contains("user name") => {
             EtcdError::Denied(message)
         }
-        NOT_FOUND => EtcdError::Refused(message),
-        // It has no majority, or stops.
+        NOT_FOUND => EtcdError::Rejected(message),
+        // The server has no quorum or is shutting down.
         UNAVAILABLE | DEADLINE_EXCEEDED => EtcdError::Unreachable(message),
         _ if status.is_server_error() => EtcdError::Unreachable(message),
-        _ => EtcdError::Refused(message),
+        _ => EtcdError::Rejected(message),
     }
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, EtcdError> {
     serde_json::from_slice(body)
-        .map_err(|error| EtcdError::Refused(format!("its answer cannot be used: {error}")))
+        .map_err(|error| EtcdError::Rejected(format!("invalid response: {error}")))
 }
 
 fn encode(text: &str) -> String {
@@ -291,10 +323,11 @@ fn decode(text: &str) -> Option<String> {
     String::from_utf8(BASE64.decode(text.as_bytes()).ok()?).ok()
 }
 
-impl Raw {
-    /// None for what nobody of ours has written.
-    fn decode(self) -> Option<Pair> {
-        Some(Pair {
+impl EncodedKeyValue {
+    /// Returns `None` unless key and value are base64-encoded UTF-8, as all of Quorate's entries
+    /// are.
+    fn decode(self) -> Option<KeyValue> {
+        Some(KeyValue {
             key: decode(&self.key)?,
             value: decode(&self.value)?,
         })
@@ -306,10 +339,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_etcd_complains_of() {
-        let no_name = "CommonName of client sending a request against gateway will be ignored";
+    fn classifies_error_responses() {
+        let common_name_error =
+            "CommonName of client sending a request against gateway will be ignored";
         for (status, body, expected) in [
-            (400, no_name, "Denied"),
+            (400, common_name_error, "Denied"),
             (
                 401,
                 r#"{"code":16,"message":"invalid auth token"}"#,
@@ -323,14 +357,14 @@ mod tests {
             (
                 400,
                 r#"{"code":3,"message":"key is not provided"}"#,
-                "Refused",
+                "Rejected",
             ),
-            (404, "404 page not found", "Refused"),
+            (404, "404 page not found", "Rejected"),
             (503, r#"{"code":14,"message":"no leader"}"#, "Unreachable"),
             (500, "", "Unreachable"),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
-            let error = format!("{:?}", complaint(status, body.as_bytes()));
+            let error = format!("{:?}", classify_error(status, body.as_bytes()));
             assert!(error.starts_with(expected), "{body}: {error}");
         }
     }

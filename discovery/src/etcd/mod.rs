@@ -1,8 +1,9 @@
-//! `etcd`: each core keeps a key with its address, for as long as it lives.
+//! The `etcd` discovery strategy: each core registers its address under an etcd lease, which it
+//! renews while it runs. The `api` submodule is the etcd client.
 //!
 //! ```text
-//! PREFIX/CLUSTER/cores/NAME@HOST = HOST:PORT     under a lease
-//! PREFIX/CLUSTER/formed          = cluster id    for ever, written once
+//! PREFIX/CLUSTER/cores/NAME@HOST = HOST:PORT     expires with the lease
+//! PREFIX/CLUSTER/formed          = cluster ID    permanent, written once
 //! ```
 
 mod api;
@@ -14,148 +15,156 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 
-use self::api::{Api, EtcdError, Lease};
-use crate::fault::Fault;
-use crate::http::{Files, Server};
-use crate::strategy::{Findings, Own, Strategy};
+use self::api::{EtcdClient, EtcdError, LeaseId};
+use crate::error::DiscoveryError;
+use crate::http::{ClientTlsFiles, Server};
+use crate::strategy::{LocalCore, LookupResult, Strategy};
 
-/// Before a core tries again to be found.
-const PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+/// Delay before retrying a failed registration; doubles with each failure.
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
 pub struct EtcdConfig {
     pub servers: Vec<Server>,
     pub prefix: String,
     pub cluster_name: String,
-    /// How long a core is found that has died.
+    /// TTL of the lease, and so how long a crashed core stays listed.
     pub node_ttl: Duration,
-    /// With the password.
-    pub user: Option<(String, String)>,
-    pub files: Files,
+    /// User name and password.
+    pub credentials: Option<(String, String)>,
+    pub tls_files: ClientTlsFiles,
 }
 
 pub struct Etcd {
-    api: Api,
-    own: Option<Own>,
-    lease: Mutex<Option<Lease>>,
-    /// Why others do not find this core.
-    obstacle: StdMutex<Option<Fault>>,
+    api: EtcdClient,
+    local_core: Option<LocalCore>,
+    lease: Mutex<Option<LeaseId>>,
+    /// Why the last attempt to register the local core failed.
+    registration_error: StdMutex<Option<DiscoveryError>>,
 }
 
 impl Etcd {
-    /// `own` is a core that is to be found.
-    pub fn new(config: EtcdConfig, own: Option<Own>) -> Self {
+    /// `local_core` is the core to register, or `None` on a node that only looks up cores.
+    pub fn new(config: EtcdConfig, local_core: Option<LocalCore>) -> Self {
         Self {
-            api: Api::new(config),
-            own,
+            api: EtcdClient::new(config),
+            local_core,
             lease: Mutex::default(),
-            obstacle: StdMutex::default(),
+            registration_error: StdMutex::default(),
         }
     }
 
-    fn key(&self, rest: &str) -> String {
+    fn key(&self, suffix: &str) -> String {
         let EtcdConfig {
             prefix,
             cluster_name,
             ..
         } = &self.api.config;
-        format!("{prefix}/{cluster_name}/{rest}")
+        format!("{prefix}/{cluster_name}/{suffix}")
     }
 
-    async fn keep_own(&self, own: &Own) {
+    async fn keep_registered(&self, local_core: &LocalCore) {
         let ttl = self.api.config.node_ttl;
-        let mut pause = PAUSE;
+        let mut retry_delay = INITIAL_RETRY_DELAY;
         loop {
-            let renewed = self.renew(own).await;
-            let obstacle = renewed.as_ref().err().map(|error| self.fault(error));
-            *self.obstacle() = obstacle;
-            match renewed {
+            let result = self.renew(local_core).await;
+            let registration_error = result
+                .as_ref()
+                .err()
+                .map(|error| self.to_discovery_error(error));
+            *self.lock_registration_error() = registration_error;
+            match result {
                 Ok(()) => {
-                    pause = PAUSE;
+                    retry_delay = INITIAL_RETRY_DELAY;
                     tokio::time::sleep(ttl / 3).await;
                 }
                 Err(_) => {
-                    tokio::time::sleep(pause.min(ttl / 3)).await;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
+                    tokio::time::sleep(retry_delay.min(ttl / 3)).await;
+                    retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
                 }
             }
         }
     }
 
-    /// The lease that there is, or another one if that has run out.
-    async fn renew(&self, own: &Own) -> Result<(), EtcdError> {
+    /// Renews the lease, or obtains a new one if it has expired, and writes the core's key.
+    async fn renew(&self, local_core: &LocalCore) -> Result<(), EtcdError> {
         let mut lease = self.lease.lock().await;
-        if let Some(held) = lease.as_ref() {
-            match self.api.keep_alive(held).await {
+        if let Some(current_lease) = lease.as_ref() {
+            match self.api.keep_alive(current_lease).await {
                 Ok(true) => {}
-                Ok(false) | Err(EtcdError::Refused(_)) => {
-                    tracing::info!("the lease in etcd has run out; this core makes another one");
+                Ok(false) | Err(EtcdError::Rejected(_)) => {
+                    tracing::info!("etcd lease expired; requesting a new one");
                     *lease = None;
                 }
                 Err(error) => return Err(error),
             }
         }
-        let held = match lease.as_ref() {
-            Some(held) => held,
+        let current_lease = match lease.as_ref() {
+            Some(current_lease) => current_lease,
             None => {
                 let seconds = self.api.config.node_ttl.as_secs().max(1);
                 lease.insert(self.api.grant(seconds).await?)
             }
         };
-        // Also if it is there: somebody may have removed it.
-        let key = self.key(&format!("cores/{}", own.name));
-        self.api.put(&key, &own.address, held).await
+        // Write the key on every renewal in case it was deleted.
+        let key = self.key(&format!("cores/{}", local_core.name));
+        self.api.put(&key, &local_core.address, current_lease).await
     }
 
-    fn obstacle(&self) -> MutexGuard<'_, Option<Fault>> {
-        self.obstacle.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_registration_error(&self) -> MutexGuard<'_, Option<DiscoveryError>> {
+        self.registration_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn list(&self) -> Result<Findings, Fault> {
-        let found = self.api.list(&self.key("cores/")).await;
-        let pairs = found.map_err(|error| self.fault(&error))?;
-        Ok(Findings {
-            places: pairs.into_iter().map(|pair| pair.value).collect(),
-            remark: self.obstacle().clone().map(|fault| Fault {
-                what: format!("others do not find this core: {fault}"),
-                ..fault
-            }),
+    async fn list_cores(&self) -> Result<LookupResult, DiscoveryError> {
+        let result = self.api.list(&self.key("cores/")).await;
+        let pairs = result.map_err(|error| self.to_discovery_error(&error))?;
+        Ok(LookupResult {
+            addresses: pairs.into_iter().map(|pair| pair.value).collect(),
+            warning: self
+                .lock_registration_error()
+                .clone()
+                .map(|error| DiscoveryError {
+                    message: format!("cannot register this core: {error}"),
+                    ..error
+                }),
         })
     }
 
-    async fn claim_for(&self, cluster: &str) -> Result<(), Fault> {
+    async fn create_formed_key(&self, cluster: &str) -> Result<(), DiscoveryError> {
         let key = self.key("formed");
-        let standing = self.api.create(&key, cluster).await;
-        let standing = standing.map_err(|error| self.fault(&error))?;
-        if standing == cluster {
+        let stored_cluster = self.api.put_if_absent(&key, cluster).await;
+        let stored_cluster = stored_cluster.map_err(|error| self.to_discovery_error(&error))?;
+        if stored_cluster == cluster {
             return Ok(());
         }
-        Err(Fault::new(format!(
-            "etcd says that the cluster {standing} was formed already"
+        Err(DiscoveryError::new(format!(
+            "etcd records that cluster {stored_cluster} has already been formed"
         ))
         .with_hint(format!(
-            "start a core of that cluster; if it is gone for good: etcdctl del {key}"
+            "start a core of that cluster; if it no longer exists, run: etcdctl del {key}"
         )))
     }
 
-    fn fault(&self, error: &EtcdError) -> Fault {
-        let fault = Fault::new(error.to_string());
+    fn to_discovery_error(&self, error: &EtcdError) -> DiscoveryError {
+        let base_error = DiscoveryError::new(error.to_string());
         let prefix = &self.api.config.prefix;
         match error {
-            EtcdError::Unreachable(_) => {
-                fault.with_hint("check cluster.etcd.server, and that most of its members run")
-            }
-            EtcdError::Distrusted(_) => fault.with_hint(
-                "set cluster.etcd.ca to the authority that signed the certificate of the server, \
-                 and cert and key if it asks for them",
+            EtcdError::Unreachable(_) => base_error
+                .with_hint("check cluster.etcd.server, and that the etcd cluster has a quorum"),
+            EtcdError::Tls(_) => base_error.with_hint(
+                "set cluster.etcd.ca to the CA that signed the server's certificate, and cert \
+                 and key if the server requires a client certificate",
             ),
-            EtcdError::Denied(_) => fault.with_hint(format!(
+            EtcdError::Denied(_) => base_error.with_hint(format!(
                 "check cluster.etcd.user, password, ca, cert and key; the user needs to read and \
                  write the keys that begin with {prefix}/"
             )),
-            EtcdError::Refused(_) => fault.with_hint(
-                "check that etcd 3.4 or later is at cluster.etcd.server, by http or https as it says",
+            EtcdError::Rejected(_) => base_error.with_hint(
+                "check that etcd 3.4 or later is at cluster.etcd.server, and that the scheme \
+                 (http or https) is correct",
             ),
         }
     }
@@ -166,34 +175,34 @@ impl Strategy for Etcd {
         "etcd"
     }
 
-    fn find(&self) -> BoxFuture<'_, Result<Findings, Fault>> {
-        self.list().boxed()
+    fn find(&self) -> BoxFuture<'_, Result<LookupResult, DiscoveryError>> {
+        self.list_cores().boxed()
     }
 
-    fn announce(&self) -> BoxFuture<'_, ()> {
-        match &self.own {
-            Some(own) => self.keep_own(own).boxed(),
+    fn register(&self) -> BoxFuture<'_, ()> {
+        match &self.local_core {
+            Some(local_core) => self.keep_registered(local_core).boxed(),
             None => std::future::pending().boxed(),
         }
     }
 
-    fn withdraw(&self) -> BoxFuture<'_, ()> {
+    fn deregister(&self) -> BoxFuture<'_, ()> {
         async {
             let lease = self.lease.lock().await.take();
             if let Some(lease) = lease
                 && let Err(error) = self.api.revoke(&lease).await
             {
-                tracing::debug!(%error, "this core stays in etcd until its lease runs out");
+                tracing::debug!(%error, "failed to revoke etcd lease; leaving it to expire");
             }
         }
         .boxed()
     }
 
-    fn remembers(&self) -> bool {
+    fn has_durable_claims(&self) -> bool {
         true
     }
 
-    fn claim(&self, cluster: String) -> BoxFuture<'_, Result<(), Fault>> {
-        async move { self.claim_for(&cluster).await }.boxed()
+    fn claim_cluster(&self, cluster: String) -> BoxFuture<'_, Result<(), DiscoveryError>> {
+        async move { self.create_formed_key(&cluster).await }.boxed()
     }
 }

@@ -1,7 +1,9 @@
-//! `k8s`: cores are the pods behind a Service, by what the API server says. It also remembers, in a
-//! Lease, that a cluster was formed.
+//! The `k8s` discovery strategy: asks the Kubernetes API server for the pods behind a Service.
+//!
+//! A Lease object named `SERVICE-formed` records which cluster was formed, so that a second one
+//! cannot be. The `objects` submodule declares the API types.
 
-mod shapes;
+mod objects;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,16 +14,16 @@ use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use self::shapes::{Endpoint, Endpoints, Lease, Port, Slice, SliceList, Status};
-use crate::fault::Fault;
-use crate::http::{Answer, Ask, Files, HttpError, Server, unreadable};
-use crate::strategy::{Findings, Strategy};
+use self::objects::{Endpoint, EndpointSlice, EndpointSliceList, Endpoints, Lease, Port, Status};
+use crate::error::DiscoveryError;
+use crate::http::{ClientTlsFiles, HttpError, HttpRequest, HttpResponse, Server, file_error};
+use crate::strategy::{LookupResult, Strategy};
 
-const PAGE: u32 = 500;
-/// What the port of the cores is called.
-const TRANSPORT: &str = "transport";
-/// A service has some thousand pods at most.
-const MOST_PAGES: usize = 50;
+const PAGE_SIZE: u32 = 500;
+/// Name of the Service port for the node-to-node transport.
+const TRANSPORT_PORT_NAME: &str = "transport";
+/// Bounds a listing. A Service has at most a few thousand pods.
+const MAX_PAGES: usize = 50;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct K8sConfig {
@@ -29,21 +31,22 @@ pub struct K8sConfig {
     pub service_name: String,
     pub namespace: String,
     pub address_type: AddressType,
-    /// What names of pods end with.
+    /// Domain suffix of pod DNS names.
     pub suffix: String,
-    /// Of the cores, where the service has no port for UDP.
-    pub port: u16,
-    pub files: Files,
-    /// The kubelet writes a new one there from time to time.
+    /// Transport port of the cores, used if the Service has no suitable UDP port.
+    pub default_port: u16,
+    pub tls_files: ClientTlsFiles,
+    /// File with the service account token. Reread for every request, because the kubelet rotates
+    /// it.
     pub token: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AddressType {
     Ip,
-    /// The name that each address has: `10-0-0-1.NAMESPACE.SUFFIX`.
+    /// The DNS name derived from the pod's IP address: `10-0-0-1.NAMESPACE.SUFFIX`.
     Dns,
-    /// That of a pod of a StatefulSet: `HOSTNAME.SERVICE.NAMESPACE.SUFFIX`.
+    /// The DNS name of a StatefulSet pod: `HOSTNAME.SERVICE.NAMESPACE.SUFFIX`.
     Hostname,
 }
 
@@ -51,19 +54,19 @@ pub struct K8s {
     config: K8sConfig,
 }
 
-/// What a service account must be allowed to do.
-struct Right {
+/// An RBAC rule that the service account needs, quoted in error hints.
+struct RbacRule {
     group: &'static str,
     resource: &'static str,
     verbs: &'static str,
 }
 
-const LIST_SLICES: Right = Right {
+const ENDPOINT_SLICES_RULE: RbacRule = RbacRule {
     group: "discovery.k8s.io",
     resource: "endpointslices",
     verbs: "list",
 };
-const LEASES: Right = Right {
+const LEASES_RULE: RbacRule = RbacRule {
     group: "coordination.k8s.io",
     resource: "leases",
     verbs: "get, create",
@@ -74,42 +77,46 @@ impl K8s {
         Self { config }
     }
 
-    async fn look_up(&self) -> Result<Findings, Fault> {
-        let slices = match self.slices().await? {
+    async fn list_cores(&self) -> Result<LookupResult, DiscoveryError> {
+        let slices = match self.list_slices().await? {
             Ok(slices) => slices,
-            // A role may have been made for what was before slices, and so may the API server.
-            Err(refused) => match self.endpoints().await? {
+            // Fall back to Endpoints: the Role or the API server may predate EndpointSlices.
+            Err(rejection) => match self.get_endpoints().await? {
                 Ok(endpoints) => endpoints.into(),
-                Err(_) => return Err(self.refused(&refused, &LIST_SLICES)),
+                Err(_) => return Err(self.rejection_error(&rejection, &ENDPOINT_SLICES_RULE)),
             },
         };
-        let mut findings = Findings::default();
+        let mut discovered = LookupResult::default();
         for slice in &slices {
-            let port = port(slice.ports.as_deref()).unwrap_or(self.config.port);
+            let port = transport_port(slice.ports.as_deref()).unwrap_or(self.config.default_port);
             let endpoints = slice.endpoints.iter().flatten();
-            for endpoint in endpoints.filter(|it| it.conditions.terminating != Some(true)) {
+            for endpoint in
+                endpoints.filter(|candidate| candidate.conditions.terminating != Some(true))
+            {
                 let hosts = self.hosts(endpoint);
                 if hosts.is_empty() {
-                    findings.remark = Some(
-                        Fault::new("there is a pod without a hostname behind the service")
-                            .with_hint(
-                                "set cluster.k8s.address_type to \"ip\", or run the cores \
+                    discovered.warning = Some(
+                        DiscoveryError::new("a pod behind the service has no hostname").with_hint(
+                            "set cluster.k8s.address_type to \"ip\", or run the cores \
                                         as a StatefulSet",
-                            ),
+                        ),
                     );
                 }
-                let places = hosts.into_iter().map(|host| format!("{host}:{port}"));
-                findings.places.extend(places);
+                let addresses = hosts.into_iter().map(|host| format!("{host}:{port}"));
+                discovered.addresses.extend(addresses);
             }
         }
-        if findings.places.is_empty() && findings.remark.is_none() {
-            findings.remark = Some(self.nobody());
+        if discovered.addresses.is_empty() && discovered.warning.is_none() {
+            discovered.warning = Some(self.no_pods_warning());
         }
-        Ok(findings)
+        Ok(discovered)
     }
 
-    /// All pages, or the answer that is a refusal.
-    async fn slices(&self) -> Result<Result<Vec<Slice>, Answer>, Fault> {
+    /// Fetches all pages of the Service's EndpointSlices. The inner error is the response with
+    /// which the API server rejected a request.
+    async fn list_slices(
+        &self,
+    ) -> Result<Result<Vec<EndpointSlice>, HttpResponse>, DiscoveryError> {
         let K8sConfig {
             namespace,
             service_name,
@@ -117,45 +124,49 @@ impl K8s {
         } = &self.config;
         let path = format!(
             "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices\
-             ?labelSelector=kubernetes.io%2Fservice-name%3D{service_name}&limit={PAGE}"
+             ?labelSelector=kubernetes.io%2Fservice-name%3D{service_name}&limit={PAGE_SIZE}"
         );
-        let (mut slices, mut next) = (Vec::new(), String::new());
-        for _ in 0..MOST_PAGES {
-            let page = match next.as_str() {
+        let (mut slices, mut continue_token) = (Vec::new(), String::new());
+        for _ in 0..MAX_PAGES {
+            let page_path = match continue_token.as_str() {
                 "" => path.clone(),
-                next => format!("{path}&continue={}", escaped(next)),
+                continue_token => format!("{path}&continue={}", percent_encode(continue_token)),
             };
-            let answer = self.ask(Method::GET, &page, Vec::new()).await?;
-            if answer.status == StatusCode::GONE {
-                // The listing has taken too long, and what it began with is forgotten.
+            let response = self.send(Method::GET, &page_path, Vec::new()).await?;
+            if response.status == StatusCode::GONE {
+                // The continue token has expired; restart the listing.
                 slices.clear();
-                next.clear();
+                continue_token.clear();
                 continue;
             }
-            if answer.status != StatusCode::OK {
-                return Ok(Err(answer));
+            if response.status != StatusCode::OK {
+                return Ok(Err(response));
             }
-            let list: SliceList = self.parse(&answer)?;
+            let list: EndpointSliceList = self.parse(&response)?;
             slices.extend(list.items);
-            next = list.metadata.next;
-            if next.is_empty() {
+            continue_token = list.metadata.continue_token;
+            if continue_token.is_empty() {
                 return Ok(Ok(slices));
             }
         }
-        Err(Fault::new(format!("the service {service_name} has no end")))
+        Err(DiscoveryError::new(format!(
+            "listing the endpoints of service {service_name} exceeded the page limit"
+        )))
     }
 
-    async fn endpoints(&self) -> Result<Result<Endpoints, Answer>, Fault> {
+    /// Fetches the Service's legacy Endpoints object. The inner error is the API server's
+    /// rejection.
+    async fn get_endpoints(&self) -> Result<Result<Endpoints, HttpResponse>, DiscoveryError> {
         let K8sConfig {
             namespace,
             service_name,
             ..
         } = &self.config;
         let path = format!("/api/v1/namespaces/{namespace}/endpoints/{service_name}");
-        let answer = self.ask(Method::GET, &path, Vec::new()).await?;
-        match answer.status {
-            StatusCode::OK => self.parse(&answer).map(Ok),
-            _ => Ok(Err(answer)),
+        let response = self.send(Method::GET, &path, Vec::new()).await?;
+        match response.status {
+            StatusCode::OK => self.parse(&response).map(Ok),
+            _ => Ok(Err(response)),
         }
     }
 
@@ -168,9 +179,9 @@ impl K8s {
         } = &self.config;
         let addresses = endpoint.addresses.iter();
         match self.config.address_type {
-            AddressType::Ip => addresses.map(|address| bracketed(address)).collect(),
+            AddressType::Ip => addresses.map(|address| bracket_ipv6(address)).collect(),
             AddressType::Dns => {
-                let dashed = addresses.map(|it| it.replace(['.', ':'], "-"));
+                let dashed = addresses.map(|candidate| candidate.replace(['.', ':'], "-"));
                 dashed
                     .map(|address| format!("{address}.{namespace}.{suffix}"))
                     .collect()
@@ -184,7 +195,9 @@ impl K8s {
         }
     }
 
-    async fn claim_for(&self, cluster: &str) -> Result<(), Fault> {
+    /// Creates the `SERVICE-formed` Lease with `cluster` as its holder. Succeeds too if the Lease
+    /// already exists with that holder.
+    async fn create_formed_lease(&self, cluster: &str) -> Result<(), DiscoveryError> {
         let K8sConfig {
             namespace,
             service_name,
@@ -199,100 +212,120 @@ impl K8s {
             "spec": { "holderIdentity": cluster },
         });
         let body = lease.to_string().into_bytes();
-        let made = self.ask(Method::POST, &path, body).await?;
-        let standing = match made.status {
+        let create_response = self.send(Method::POST, &path, body).await?;
+        let get_response = match create_response.status {
             StatusCode::CREATED | StatusCode::OK => return Ok(()),
             StatusCode::CONFLICT => {
                 let path = format!("{path}/{name}");
-                self.ask(Method::GET, &path, Vec::new()).await?
+                self.send(Method::GET, &path, Vec::new()).await?
             }
-            _ => return Err(self.refused(&made, &LEASES)),
+            _ => return Err(self.rejection_error(&create_response, &LEASES_RULE)),
         };
-        if standing.status != StatusCode::OK {
-            return Err(self.refused(&standing, &LEASES));
+        if get_response.status != StatusCode::OK {
+            return Err(self.rejection_error(&get_response, &LEASES_RULE));
         }
-        let holder = self.parse::<Lease>(&standing)?.spec.holder;
+        let holder = self.parse::<Lease>(&get_response)?.spec.holder;
         let holder = holder.unwrap_or_default();
         if holder == cluster {
             return Ok(());
         }
-        Err(Fault::new(format!(
-            "the Lease {name} says that the cluster {holder} was formed already"
+        Err(DiscoveryError::new(format!(
+            "the Lease {name} records that cluster {holder} has already been formed"
         ))
         .with_hint(format!(
-            "start a core of that cluster; if it is gone for good: \
-             kubectl -n {namespace} delete lease {name}"
+            "start a core of that cluster; if it no longer exists, run: kubectl -n {namespace} \
+             delete lease {name}"
         )))
     }
 
-    async fn ask(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Answer, Fault> {
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<HttpResponse, DiscoveryError> {
         let authorization = match &self.config.token {
             Some(file) => {
                 let token = std::fs::read_to_string(file);
-                let token = token.map_err(|error| self.fault(&unreadable(file, error)))?;
+                let token =
+                    token.map_err(|error| self.to_discovery_error(&file_error(file, error)))?;
                 Some(format!("Bearer {}", token.trim()))
             }
             None => None,
         };
-        let ask = Ask {
+        let request = HttpRequest {
             method,
             path,
             authorization,
             body,
         };
-        let answer = self.config.apiserver.ask(&self.config.files, ask).await;
-        let answer = answer.map_err(|error| self.fault(&error))?;
-        if answer.status.is_server_error() || answer.status == StatusCode::TOO_MANY_REQUESTS {
-            let (server, status) = (&self.config.apiserver, answer.status);
-            let what = format!("{server} cannot answer now: {status}{}", told(&answer));
-            return Err(Fault::new(what).with_hint("what was found before is kept"));
+        let response = self
+            .config
+            .apiserver
+            .request(&self.config.tls_files, request)
+            .await;
+        let response = response.map_err(|error| self.to_discovery_error(&error))?;
+        if response.status.is_server_error() || response.status == StatusCode::TOO_MANY_REQUESTS {
+            let (server, status) = (&self.config.apiserver, response.status);
+            let message = format!(
+                "{server} is unavailable: {status}{}",
+                status_message_suffix(&response)
+            );
+            return Err(DiscoveryError::new(message)
+                .with_hint("previously discovered addresses stay in use"));
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    fn parse<T: DeserializeOwned>(&self, answer: &Answer) -> Result<T, Fault> {
-        serde_json::from_slice(&answer.body)
-            .map_err(|error| self.fault(&self.config.apiserver.broken(error)))
+    fn parse<T: DeserializeOwned>(&self, response: &HttpResponse) -> Result<T, DiscoveryError> {
+        serde_json::from_slice(&response.body).map_err(|error| {
+            self.to_discovery_error(&self.config.apiserver.invalid_response(error))
+        })
     }
 
-    fn refused(&self, answer: &Answer, right: &Right) -> Fault {
+    fn rejection_error(&self, response: &HttpResponse, rule: &RbacRule) -> DiscoveryError {
         let (server, namespace) = (&self.config.apiserver, &self.config.namespace);
-        let status = answer.status;
-        let fault = Fault::new(format!("{server} refuses: {status}{}", told(answer)));
+        let status = response.status;
+        let base_error = DiscoveryError::new(format!(
+            "{server} rejected the request: {status}{}",
+            status_message_suffix(response)
+        ));
         match status {
-            StatusCode::UNAUTHORIZED => fault.with_hint(
-                "the token of the service account is not taken: check cluster.k8s.token, and that \
-                 the pod has automountServiceAccountToken",
+            StatusCode::UNAUTHORIZED => base_error.with_hint(
+                "the service account token was rejected: check cluster.k8s.token, and that the \
+                 pod has automountServiceAccountToken",
             ),
-            StatusCode::FORBIDDEN => fault.with_hint(format!(
+            StatusCode::FORBIDDEN => base_error.with_hint(format!(
                 "in the namespace {namespace} (cluster.k8s.namespace), bind a Role to the service \
                  account of this pod with apiGroups: [\"{}\"], resources: [\"{}\"], verbs: [{}]",
-                right.group, right.resource, right.verbs
+                rule.group, rule.resource, rule.verbs
             )),
-            _ => fault.with_hint("check cluster.k8s.apiserver and cluster.k8s.namespace"),
+            _ => base_error.with_hint("check cluster.k8s.apiserver and cluster.k8s.namespace"),
         }
     }
 
-    fn fault(&self, error: &HttpError) -> Fault {
-        Fault::new(error.to_string()).with_hint(match error {
+    fn to_discovery_error(&self, error: &HttpError) -> DiscoveryError {
+        DiscoveryError::new(error.to_string()).with_hint(match error {
             HttpError::File { .. } => {
                 "outside of a pod, set cluster.k8s.ca and cluster.k8s.token to files"
             }
-            HttpError::Tls { .. } => "check cluster.k8s.ca: the authority of the API server",
-            HttpError::Unreachable { .. } | HttpError::Silent { .. } | HttpError::Broken { .. } => {
-                "check cluster.k8s.apiserver, and what network policies allow"
+            HttpError::Tls { .. } => "check that cluster.k8s.ca is the API server's CA certificate",
+            HttpError::Unreachable { .. }
+            | HttpError::Timeout { .. }
+            | HttpError::InvalidResponse { .. } => {
+                "check cluster.k8s.apiserver and any network policies"
             }
         })
     }
 
-    fn nobody(&self) -> Fault {
+    fn no_pods_warning(&self) -> DiscoveryError {
         let K8sConfig {
             namespace,
             service_name,
             ..
         } = &self.config;
-        Fault::new(format!(
-            "no pod is behind the service {service_name} in the namespace {namespace}"
+        DiscoveryError::new(format!(
+            "no pods found behind the service {service_name} in the namespace {namespace}"
         ))
         .with_hint(
             "check cluster.k8s.service_name and namespace, the selector of the service, and that it \
@@ -301,34 +334,36 @@ impl K8s {
     }
 }
 
-/// By its name, or the only one for UDP: clients may come by QUIC as well.
-fn port(ports: Option<&[Port]>) -> Option<u16> {
-    let is_udp = |it: &&Port| it.protocol.as_deref() == Some("UDP");
+/// Picks the UDP port named `transport`, or else the only UDP port. There may be several, because
+/// MQTT over QUIC also uses UDP.
+fn transport_port(ports: Option<&[Port]>) -> Option<u16> {
+    let is_udp = |candidate: &&Port| candidate.protocol.as_deref() == Some("UDP");
     let udp: Vec<&Port> = ports?.iter().filter(is_udp).collect();
-    let is_named = |it: &&&Port| it.name.as_deref() == Some(TRANSPORT);
+    let is_named = |candidate: &&&Port| candidate.name.as_deref() == Some(TRANSPORT_PORT_NAME);
     match (udp.iter().find(is_named), udp.as_slice()) {
         (Some(port), _) | (None, [port]) => port.port,
         _ => None,
     }
 }
 
-fn bracketed(address: &str) -> String {
+fn bracket_ipv6(address: &str) -> String {
     match address.parse::<IpAddr>() {
         Ok(IpAddr::V6(address)) => format!("[{address}]"),
         _ => address.to_owned(),
     }
 }
 
-fn told(answer: &Answer) -> String {
-    let status: Status = serde_json::from_slice(&answer.body).unwrap_or_default();
+/// The message of the `Status` object in an error response as `, MESSAGE`, or an empty string.
+fn status_message_suffix(response: &HttpResponse) -> String {
+    let status: Status = serde_json::from_slice(&response.body).unwrap_or_default();
     match status.message.as_str() {
         "" => String::new(),
         message => format!(", {message}"),
     }
 }
 
-/// For the value of a parameter.
-fn escaped(text: &str) -> String {
+/// Percent-encodes the value of a query parameter.
+fn percent_encode(text: &str) -> String {
     let escape = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
             char::from(byte).to_string()
@@ -343,15 +378,15 @@ impl Strategy for K8s {
         "k8s"
     }
 
-    fn find(&self) -> BoxFuture<'_, Result<Findings, Fault>> {
-        self.look_up().boxed()
+    fn find(&self) -> BoxFuture<'_, Result<LookupResult, DiscoveryError>> {
+        self.list_cores().boxed()
     }
 
-    fn remembers(&self) -> bool {
+    fn has_durable_claims(&self) -> bool {
         true
     }
 
-    fn claim(&self, cluster: String) -> BoxFuture<'_, Result<(), Fault>> {
-        async move { self.claim_for(&cluster).await }.boxed()
+    fn claim_cluster(&self, cluster: String) -> BoxFuture<'_, Result<(), DiscoveryError>> {
+        async move { self.create_formed_lease(&cluster).await }.boxed()
     }
 }

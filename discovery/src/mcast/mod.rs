@@ -1,4 +1,5 @@
-//! `mcast`: a question to all on the same network, which cores answer.
+//! The `mcast` discovery strategy: a node sends a query to an IPv4 multicast group, and each core
+//! replies by unicast with its address. The `message` submodule defines the authenticated format.
 
 mod message;
 
@@ -17,186 +18,199 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::message::{MESSAGE_BYTES, Message, NONCE_BYTES, Nonce};
-use crate::fault::Fault;
-use crate::strategy::{Findings, Own, Strategy};
+use crate::error::DiscoveryError;
+use crate::strategy::{LocalCore, LookupResult, Strategy};
 
-/// For answers to one question. It is asked twice in that time: either may get lost.
-const LISTENS: Duration = Duration::from_millis(600);
-const ASKED: u32 = 2;
-/// A core that has not answered for so long is not there any more.
-const REMEMBERED: Duration = Duration::from_secs(10);
-/// Then a core enters the group anew: the interface may be another one by then, and switches forget.
-const LISTENING: Duration = Duration::from_secs(60);
-/// Before a core tries again to be found.
-const PAUSE: Duration = Duration::from_secs(5);
+/// How long one lookup waits for responses.
+const LOOKUP_DURATION: Duration = Duration::from_millis(600);
+/// The query is repeated because it or a response may be lost.
+const QUERIES_PER_LOOKUP: u32 = 2;
+/// A core that has not responded for this long is dropped from the results.
+const RESPONSE_TTL: Duration = Duration::from_secs(10);
+/// How often a core rejoins the group: the interface may have changed, and switches expire group
+/// memberships.
+const REJOIN_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay before reopening the listening socket after an error.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub struct McastConfig {
     pub group: Ipv4Addr,
-    /// A core listens at the first of them that is free; questions go to all.
+    /// A core listens on the first free port; queries are sent to all of them.
     pub ports: Vec<u16>,
-    /// Of the interface to use; the machine chooses if it is 0.0.0.0.
+    /// Address of the local interface; with 0.0.0.0 the system chooses.
     pub interface: Ipv4Addr,
     pub ttl: u32,
-    /// Whether other nodes on this machine are reached as well.
-    pub loops: bool,
-    /// Known to all nodes of the cluster, and to nobody else.
+    /// Whether queries also reach nodes on the same machine.
+    pub loopback: bool,
+    /// HMAC key shared by the nodes of the cluster.
     pub secret: [u8; 32],
 }
 
 pub struct Mcast {
     config: McastConfig,
     key: hmac::Key,
-    own: Option<Own>,
-    heard: Mutex<BTreeMap<String, Instant>>,
-    /// Why others do not find this core.
-    obstacle: Mutex<Option<Fault>>,
+    local_core: Option<LocalCore>,
+    /// Time of the latest response from each core address.
+    last_seen: Mutex<BTreeMap<String, Instant>>,
+    /// Why the local core cannot currently respond to queries.
+    responder_error: Mutex<Option<DiscoveryError>>,
 }
 
 impl Mcast {
-    /// `own` is a core that is to be found.
-    pub fn new(config: McastConfig, own: Option<Own>) -> Self {
+    /// `local_core` is the core to respond for, or `None` on a node that only sends queries.
+    pub fn new(config: McastConfig, local_core: Option<LocalCore>) -> Self {
         Self {
             key: hmac::Key::new(hmac::HMAC_SHA256, &config.secret),
             config,
-            own,
-            heard: Mutex::default(),
-            obstacle: Mutex::default(),
+            local_core,
+            last_seen: Mutex::default(),
+            responder_error: Mutex::default(),
         }
     }
 
-    async fn look_around(&self) -> Result<Findings, Fault> {
-        let asked = self.ask().await;
-        asked.map_err(|error| self.fault("ask", &error))?;
-        let mut heard = locked(&self.heard);
+    async fn lookup(&self) -> Result<LookupResult, DiscoveryError> {
+        let result = self.send_queries().await;
+        result.map_err(|error| self.to_discovery_error("query", &error))?;
+        let mut last_seen = lock(&self.last_seen);
         let now = Instant::now();
-        heard.retain(|_, at| now.duration_since(*at) < REMEMBERED);
-        let places: Vec<String> = heard.keys().cloned().collect();
-        let obstacle = locked(&self.obstacle).clone();
-        let own = self.own.as_ref().map(|own| &own.address);
-        let is_alone = places.iter().all(|place| Some(place) == own);
-        let remark = obstacle.or_else(|| is_alone.then(|| self.nobody()));
-        Ok(Findings { places, remark })
+        last_seen.retain(|_, seen_at| now.duration_since(*seen_at) < RESPONSE_TTL);
+        let addresses: Vec<String> = last_seen.keys().cloned().collect();
+        let responder_error = lock(&self.responder_error).clone();
+        let local_address = self.local_core.as_ref().map(|core| &core.address);
+        let is_alone = addresses
+            .iter()
+            .all(|address| Some(address) == local_address);
+        let warning = responder_error.or_else(|| is_alone.then(|| self.no_cores_warning()));
+        Ok(LookupResult { addresses, warning })
     }
 
-    async fn ask(&self) -> io::Result<()> {
-        let socket = self.socket(SocketAddrV4::new(self.config.interface, 0))?;
+    async fn send_queries(&self) -> io::Result<()> {
+        let socket = self.bind_socket(SocketAddrV4::new(self.config.interface, 0))?;
         let mut nonce: Nonce = [0; NONCE_BYTES];
-        let drawn = SystemRandom::new().fill(&mut nonce);
-        drawn.map_err(|_| io::Error::other("the system gives no random bytes"))?;
-        let question = Message::Question(nonce).encode(&self.key);
-        let question = question.ok_or_else(|| io::Error::other("the question is too long"))?;
-        for _ in 0..ASKED {
+        let result = SystemRandom::new().fill(&mut nonce);
+        result.map_err(|_| io::Error::other("cannot generate a random nonce"))?;
+        let query = Message::Query(nonce).encode(&self.key);
+        let query = query.ok_or_else(|| io::Error::other("query is too long"))?;
+        for _ in 0..QUERIES_PER_LOOKUP {
             for port in &self.config.ports {
                 let group = SocketAddrV4::new(self.config.group, *port);
-                socket.send_to(&question, group).await?;
+                socket.send_to(&query, group).await?;
             }
-            self.listen(&socket, nonce, Instant::now() + LISTENS / ASKED)
-                .await;
+            self.collect_responses(
+                &socket,
+                nonce,
+                Instant::now() + LOOKUP_DURATION / QUERIES_PER_LOOKUP,
+            )
+            .await;
         }
         Ok(())
     }
 
-    async fn listen(&self, socket: &UdpSocket, asked: Nonce, until: Instant) {
+    async fn collect_responses(&self, socket: &UdpSocket, query_nonce: Nonce, deadline: Instant) {
         let mut bytes = [0; MESSAGE_BYTES + 1];
-        while let Ok(received) = timeout_at(until, socket.recv_from(&mut bytes)).await {
+        while let Ok(received) = timeout_at(deadline, socket.recv_from(&mut bytes)).await {
             let Ok((length, _)) = received else {
                 continue;
             };
-            if let Some(Message::Answer(nonce, address)) =
+            if let Some(Message::Response(nonce, address)) =
                 Message::decode(&bytes[..length], &self.key)
-                && nonce == asked
+                && nonce == query_nonce
             {
-                locked(&self.heard).insert(address, Instant::now());
+                lock(&self.last_seen).insert(address, Instant::now());
             }
         }
     }
 
-    async fn answer(&self, own: &Own) {
+    async fn run_responder(&self, local_core: &LocalCore) {
         loop {
-            let answered = match self.listener() {
+            let result = match self.bind_responder() {
                 Ok(socket) => {
-                    *locked(&self.obstacle) = None;
-                    self.answer_at(&socket, own).await
+                    *lock(&self.responder_error) = None;
+                    self.respond_until_rejoin(&socket, local_core).await
                 }
                 Err(error) => Err(error),
             };
-            if let Err(error) = answered {
-                *locked(&self.obstacle) = Some(self.fault("be found", &error));
-                sleep(PAUSE).await;
+            if let Err(error) = result {
+                *lock(&self.responder_error) = Some(self.to_discovery_error("respond", &error));
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    async fn answer_at(&self, socket: &UdpSocket, own: &Own) -> io::Result<()> {
+    async fn respond_until_rejoin(
+        &self,
+        socket: &UdpSocket,
+        local_core: &LocalCore,
+    ) -> io::Result<()> {
         let mut bytes = [0; MESSAGE_BYTES + 1];
-        let until = Instant::now() + LISTENING;
+        let deadline = Instant::now() + REJOIN_INTERVAL;
         loop {
-            let Ok(received) = timeout_at(until, socket.recv_from(&mut bytes)).await else {
+            let Ok(received) = timeout_at(deadline, socket.recv_from(&mut bytes)).await else {
                 return Ok(());
             };
-            let (length, from) = received?;
-            let Some(Message::Question(nonce)) = Message::decode(&bytes[..length], &self.key)
-            else {
+            let (length, sender) = received?;
+            let Some(Message::Query(nonce)) = Message::decode(&bytes[..length], &self.key) else {
                 continue;
             };
-            let answer = Message::Answer(nonce, own.address.clone());
-            if let Some(answer) = answer.encode(&self.key) {
-                // Whoever asked asks again.
-                let _ = socket.send_to(&answer, from).await;
+            let response = Message::Response(nonce, local_core.address.clone());
+            if let Some(response) = response.encode(&self.key) {
+                // Ignore send errors: the querying node retries.
+                let _ = socket.send_to(&response, sender).await;
             }
         }
     }
 
-    /// Several nodes of one machine may listen at one port, and all of them hear a question.
-    fn listener(&self) -> io::Result<UdpSocket> {
-        let mut last = io::Error::other("cluster.mcast.ports is empty");
+    /// Binds the first available port and joins the group. Nodes on one machine can share a port,
+    /// and each receives every query.
+    fn bind_responder(&self) -> io::Result<UdpSocket> {
+        let mut last_error = io::Error::other("cluster.mcast.ports is empty");
         for port in &self.config.ports {
             let group = SocketAddrV4::new(self.config.group, *port);
-            match self.socket(group) {
+            match self.bind_socket(group) {
                 Ok(socket) => {
                     socket.join_multicast_v4(self.config.group, self.config.interface)?;
                     return Ok(socket);
                 }
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    fn socket(&self, address: SocketAddrV4) -> io::Result<UdpSocket> {
+    fn bind_socket(&self, address: SocketAddrV4) -> io::Result<UdpSocket> {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
         socket.set_reuse_address(address.port() != 0)?;
         socket.set_nonblocking(true)?;
         socket.set_multicast_if_v4(&self.config.interface)?;
         socket.set_multicast_ttl_v4(self.config.ttl)?;
-        socket.set_multicast_loop_v4(self.config.loops)?;
+        socket.set_multicast_loop_v4(self.config.loopback)?;
         let address = SocketAddr::V4(address);
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
-        socket.bind(&address.into()).map_err(named)?;
+        let add_address =
+            |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
+        socket.bind(&address.into()).map_err(add_address)?;
         UdpSocket::from_std(socket.into())
     }
 
-    fn fault(&self, what: &str, error: &io::Error) -> Fault {
+    fn to_discovery_error(&self, action: &str, error: &io::Error) -> DiscoveryError {
         let interface = self.config.interface;
-        Fault::new(format!(
-            "cannot {what} by multicast on {interface}: {error}"
+        DiscoveryError::new(format!(
+            "cannot {action} by multicast on {interface}: {error}"
         ))
         .with_hint(match error.kind() {
             io::ErrorKind::AddrInUse => {
-                "other programs have all of cluster.mcast.ports: add one that is free, on all \
-                     nodes"
+                "all of cluster.mcast.ports are in use: add a free port on all nodes"
             }
             _ => "set cluster.mcast.iface to the address of this machine on that network",
         })
     }
 
-    fn nobody(&self) -> Fault {
+    fn no_cores_warning(&self) -> DiscoveryError {
         let McastConfig {
             group, interface, ..
         } = &self.config;
-        Fault::new(format!(
-            "no other core answers the group {group} on {interface}"
+        DiscoveryError::new(format!(
+            "no other core responded to multicast group {group} on {interface}"
         ))
         .with_hint(
             "check cluster.mcast.iface and ttl, that all nodes have the same node.cookie and \
@@ -205,7 +219,7 @@ impl Mcast {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -214,13 +228,13 @@ impl Strategy for Mcast {
         "mcast"
     }
 
-    fn find(&self) -> BoxFuture<'_, Result<Findings, Fault>> {
-        self.look_around().boxed()
+    fn find(&self) -> BoxFuture<'_, Result<LookupResult, DiscoveryError>> {
+        self.lookup().boxed()
     }
 
-    fn announce(&self) -> BoxFuture<'_, ()> {
-        match &self.own {
-            Some(own) => self.answer(own).boxed(),
+    fn register(&self) -> BoxFuture<'_, ()> {
+        match &self.local_core {
+            Some(local_core) => self.run_responder(local_core).boxed(),
             None => std::future::pending().boxed(),
         }
     }
@@ -231,24 +245,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn how_far_a_question_goes_is_configured() {
-        // On loopback, everybody hears everything.
-        for (ttl, loops) in [(1, true), (4, false)] {
+    async fn socket_uses_configured_ttl_and_loopback() {
+        // Check the socket options directly: they have no observable effect on the loopback
+        // interface.
+        for (ttl, loopback) in [(1, true), (4, false)] {
             let mcast = Mcast::new(
                 McastConfig {
                     group: Ipv4Addr::new(239, 192, 0, 1),
                     ports: vec![4369],
                     interface: Ipv4Addr::LOCALHOST,
                     ttl,
-                    loops,
+                    loopback,
                     secret: [0; 32],
                 },
                 None,
             );
-            let socket = mcast.socket(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
+            let socket = mcast.bind_socket(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
             let socket = socket.unwrap();
             assert_eq!(socket.multicast_ttl_v4().unwrap(), ttl);
-            assert_eq!(socket.multicast_loop_v4().unwrap(), loops);
+            assert_eq!(socket.multicast_loop_v4().unwrap(), loopback);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The strategy `k8s` against a stand-in for the API server.
+//! Tests for the `k8s` discovery strategy against a fake Kubernetes API server.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,12 +6,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper::StatusCode;
-use quorate_discovery::{AddressType, Fault, Files, K8s, K8sConfig, Server, Strategy};
+use quorate_discovery::{
+    AddressType, ClientTlsFiles, DiscoveryError, K8s, K8sConfig, Server, Strategy,
+};
 use serde_json::json;
 
-use crate::servers::api_server::{ApiServer, slice};
+use crate::servers::api_server::{ApiServer, endpoint_slice};
 
-fn strategy_with(server: &ApiServer, change: impl FnOnce(&mut K8sConfig)) -> K8s {
+fn strategy_with(server: &ApiServer, customize: impl FnOnce(&mut K8sConfig)) -> K8s {
     let mut config = K8sConfig {
         apiserver: Server {
             is_tls: true,
@@ -22,14 +24,14 @@ fn strategy_with(server: &ApiServer, change: impl FnOnce(&mut K8sConfig)) -> K8s
         namespace: "iot".to_owned(),
         address_type: AddressType::Ip,
         suffix: "pod.local".to_owned(),
-        port: 4370,
-        files: Files {
+        default_port: 4370,
+        tls_files: ClientTlsFiles {
             ca: Some(server.ca.clone()),
-            own: None,
+            identity: None,
         },
         token: Some(server.token.clone()),
     };
-    change(&mut config);
+    customize(&mut config);
     K8s::new(config)
 }
 
@@ -37,32 +39,33 @@ fn strategy(server: &ApiServer) -> K8s {
     strategy_with(server, |_| {})
 }
 
-async fn places(strategy: &K8s) -> Vec<String> {
-    strategy.find().await.unwrap().places
+async fn find_addresses(strategy: &K8s) -> Vec<String> {
+    strategy.find().await.unwrap().addresses
 }
 
-async fn fault(strategy: &K8s) -> (String, String) {
-    let Fault { what, hint } = strategy.find().await.unwrap_err();
-    (what, hint.unwrap())
+/// Runs a lookup that must fail, and returns the error's message and hint.
+async fn find_error(strategy: &K8s) -> (String, String) {
+    let DiscoveryError { message, hint } = strategy.find().await.unwrap_err();
+    (message, hint.unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_slices_of_all_pages_but_no_pod_that_goes() {
+async fn lists_all_pages_and_skips_terminating_pods() {
     let server = ApiServer::start();
-    server.state().page = 1;
+    server.state().page_size = 1;
     server.state().slices = vec![
-        slice(
+        endpoint_slice(
             5000,
             &[("10.0.0.1", "core-0", false), ("10.0.0.2", "core-1", true)],
         ),
         json!({ "endpoints": null, "ports": null }),
-        slice(5000, &[("10.0.0.3", "core-2", false)]),
+        endpoint_slice(5000, &[("10.0.0.3", "core-2", false)]),
     ];
     let expected = ["10.0.0.1:5000", "10.0.0.3:5000"];
-    assert_eq!(places(&strategy(&server)).await, expected);
-    server.state().forgets = true;
-    assert_eq!(places(&strategy(&server)).await, expected);
-    let named = |address_type, suffix: &str| {
+    assert_eq!(find_addresses(&strategy(&server)).await, expected);
+    server.state().expire_continue_token = true;
+    assert_eq!(find_addresses(&strategy(&server)).await, expected);
+    let with_address_type = |address_type, suffix: &str| {
         let suffix = suffix.to_owned();
         strategy_with(&server, move |config| {
             config.address_type = address_type;
@@ -70,14 +73,18 @@ async fn all_slices_of_all_pages_but_no_pod_that_goes() {
         })
     };
     assert_eq!(
-        places(&named(AddressType::Dns, "pod.cluster.local")).await,
+        find_addresses(&with_address_type(AddressType::Dns, "pod.cluster.local")).await,
         [
             "10-0-0-1.iot.pod.cluster.local:5000",
             "10-0-0-3.iot.pod.cluster.local:5000"
         ]
     );
     assert_eq!(
-        places(&named(AddressType::Hostname, "svc.cluster.local")).await,
+        find_addresses(&with_address_type(
+            AddressType::Hostname,
+            "svc.cluster.local"
+        ))
+        .await,
         [
             "core-0.quorate-cores.iot.svc.cluster.local:5000",
             "core-2.quorate-cores.iot.svc.cluster.local:5000"
@@ -86,42 +93,42 @@ async fn all_slices_of_all_pages_but_no_pod_that_goes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn endpoints_where_there_are_no_slices_or_no_right_to_them() {
+async fn falls_back_to_endpoints_if_slices_are_missing_or_forbidden() {
     let server = ApiServer::start();
     server.state().endpoints = json!({ "subsets": [{
         "addresses": [{ "ip": "10.0.0.1", "hostname": "core-0" }],
         "notReadyAddresses": [{ "ip": "fd00::2" }],
         "ports": [{ "port": 18083, "protocol": "TCP" }],
     }] });
-    server.state().is_old = true;
-    // Without a port for UDP it is that of this node.
+    server.state().predates_slices = true;
+    // The Service has no UDP port, so the configured default port is used.
     let expected = ["10.0.0.1:4370", "[fd00::2]:4370"];
-    assert_eq!(places(&strategy(&server)).await, expected);
-    server.state().is_old = false;
+    assert_eq!(find_addresses(&strategy(&server)).await, expected);
+    server.state().predates_slices = false;
     server.state().denied.insert("list endpointslices");
-    assert_eq!(places(&strategy(&server)).await, expected);
+    assert_eq!(find_addresses(&strategy(&server)).await, expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_fault_and_its_cure() {
+async fn errors_explain_the_cause_and_the_fix() {
     let server = ApiServer::start();
-    let place = format!("https://127.0.0.1:{}", server.port);
+    let url = format!("https://127.0.0.1:{}", server.port);
     let k8s = strategy(&server);
-    let nobody = k8s.find().await.unwrap();
+    let empty = k8s.find().await.unwrap();
     assert_eq!(
-        nobody.remark.unwrap().what,
-        "no pod is behind the service quorate-cores in the namespace iot"
+        empty.warning.unwrap().message,
+        "no pods found behind the service quorate-cores in the namespace iot"
     );
     server
         .state()
         .denied
         .extend(["list endpointslices", "get endpoints"]);
-    let (what, hint) = fault(&k8s).await;
+    let (message, hint) = find_error(&k8s).await;
     assert_eq!(
-        what,
+        message,
         format!(
-            "{place} refuses: 403 Forbidden, User \"system:serviceaccount:default:default\" \
-             cannot list endpointslices"
+            "{url} rejected the request: 403 Forbidden, User \
+             \"system:serviceaccount:default:default\" cannot list endpointslices"
         )
     );
     assert_eq!(
@@ -130,80 +137,80 @@ async fn each_fault_and_its_cure() {
          pod with apiGroups: [\"discovery.k8s.io\"], resources: [\"endpointslices\"], verbs: [list]"
     );
     server.state().failure = Some(StatusCode::SERVICE_UNAVAILABLE);
-    let (what, _) = fault(&k8s).await;
+    let (message, _) = find_error(&k8s).await;
     assert_eq!(
-        what,
-        format!(
-            "{place} cannot answer now: 503 Service Unavailable, etcdserver: request timed out"
-        )
+        message,
+        format!("{url} is unavailable: 503 Service Unavailable, etcdserver: request timed out")
     );
-    let missing = strategy_with(&server, |config| {
+    let missing_token = strategy_with(&server, |config| {
         config.token = Some(PathBuf::from("/no/token"));
     });
-    let (what, hint) = fault(&missing).await;
+    let (message, hint) = find_error(&missing_token).await;
     assert_eq!(
-        what,
+        message,
         "cannot read /no/token: No such file or directory (os error 2)"
     );
     assert!(hint.contains("cluster.k8s.token"), "{hint}");
     let other = ApiServer::start();
-    let distrusted = strategy_with(&server, |config| config.files.ca = Some(other.ca.clone()));
-    let (what, hint) = fault(&distrusted).await;
+    let wrong_ca = strategy_with(&server, |config| {
+        config.tls_files.ca = Some(other.ca.clone());
+    });
+    let (message, hint) = find_error(&wrong_ca).await;
     assert!(
-        what.starts_with(&format!("{place} is not trusted: ")),
-        "{what}"
+        message.starts_with(&format!("TLS handshake with {url} failed: ")),
+        "{message}"
     );
     assert!(hint.contains("cluster.k8s.ca"), "{hint}");
-    // The authority may have changed while the pod runs.
+    // The CA file is reread for each request, so replacing it takes effect without a restart.
     server.state().failure = None;
     server.state().denied.clear();
     fs::copy(&server.ca, &other.ca).unwrap();
-    distrusted.find().await.unwrap();
+    wrong_ca.find().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_token_is_taken_when_it_is_there() {
+async fn rotated_token_is_picked_up() {
     let server = ApiServer::start();
-    server.state().slices = vec![slice(5000, &[("10.0.0.1", "core-0", false)])];
+    server.state().slices = vec![endpoint_slice(5000, &[("10.0.0.1", "core-0", false)])];
     let k8s = strategy(&server);
-    assert_eq!(places(&k8s).await.len(), 1);
-    server.state().accepted = "second".to_owned();
-    let (what, hint) = fault(&k8s).await;
-    assert!(what.contains("401 Unauthorized"), "{what}");
+    assert_eq!(find_addresses(&k8s).await.len(), 1);
+    server.state().accepted_token = "second".to_owned();
+    let (message, hint) = find_error(&k8s).await;
+    assert!(message.contains("401 Unauthorized"), "{message}");
     assert!(hint.contains("automountServiceAccountToken"), "{hint}");
     fs::write(&server.token, "second").unwrap();
-    assert_eq!(places(&k8s).await.len(), 1);
+    assert_eq!(find_addresses(&k8s).await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_server_is_waited_for_and_one_that_hangs_is_not() {
+async fn slow_server_succeeds_and_hung_server_times_out() {
     let server = ApiServer::start();
-    server.state().slices = vec![slice(5000, &[("10.0.0.1", "core-0", false)])];
+    server.state().slices = vec![endpoint_slice(5000, &[("10.0.0.1", "core-0", false)])];
     server.state().delay = Duration::from_secs(1);
-    assert_eq!(places(&strategy(&server)).await.len(), 1);
+    assert_eq!(find_addresses(&strategy(&server)).await.len(), 1);
     server.state().delay = Duration::from_secs(60);
-    let (what, _) = fault(&strategy(&server)).await;
-    assert!(what.ends_with("did not answer within 6 s"), "{what}");
+    let (message, _) = find_error(&strategy(&server)).await;
+    assert!(message.ends_with("did not respond within 6 s"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_cluster_is_formed_by_a_lease() {
+async fn lease_allows_only_one_cluster_to_form() {
     let server = ApiServer::start();
     let k8s = strategy(&server);
-    k8s.claim("first".to_owned()).await.unwrap();
-    // It may not have heard that it has it.
-    k8s.claim("first".to_owned()).await.unwrap();
-    let refused = k8s.claim("second".to_owned()).await.unwrap_err();
+    k8s.claim_cluster("first".to_owned()).await.unwrap();
+    // Claims are idempotent, because the first response may have been lost.
+    k8s.claim_cluster("first".to_owned()).await.unwrap();
+    let error = k8s.claim_cluster("second".to_owned()).await.unwrap_err();
     assert_eq!(
-        refused.what,
-        "the Lease quorate-cores-formed says that the cluster first was formed already"
+        error.message,
+        "the Lease quorate-cores-formed records that cluster first has already been formed"
     );
-    for right in ["get leases", "create leases"] {
-        server.state().denied = BTreeSet::from([right]);
-        let refused = k8s.claim("second".to_owned()).await.unwrap_err();
-        assert!(refused.what.contains(right), "{refused}");
+    for permission in ["get leases", "create leases"] {
+        server.state().denied = BTreeSet::from([permission]);
+        let error = k8s.claim_cluster("second".to_owned()).await.unwrap_err();
+        assert!(error.message.contains(permission), "{error}");
         assert!(
-            refused
+            error
                 .hint
                 .unwrap()
                 .contains("resources: [\"leases\"], verbs: [get, create]")

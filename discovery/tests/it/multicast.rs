@@ -1,10 +1,10 @@
-//! The strategy `mcast` on loopback. On a network with several hosts it is in
-//! `node/tests/it/together`.
+//! Tests for the `mcast` discovery strategy on the loopback interface. The `node` crate's
+//! integration tests cover networks with several hosts.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-use quorate_discovery::{Findings, Mcast, McastConfig, Own, Strategy};
+use quorate_discovery::{LocalCore, LookupResult, Mcast, McastConfig, Strategy};
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::node_name::NodeName;
 
@@ -14,85 +14,89 @@ fn config(ports: &[u16]) -> McastConfig {
         ports: ports.to_vec(),
         interface: Ipv4Addr::LOCALHOST,
         ttl: 1,
-        loops: true,
+        loopback: true,
         secret: [7; 32],
     }
 }
 
-/// Runs one search while `core` announces itself.
-async fn search(core: &Mcast, searcher: &Mcast) -> Findings {
+/// Runs one lookup on `searcher` while `core` responds to queries.
+async fn lookup(core: &Mcast, searcher: &Mcast) -> LookupResult {
     tokio::select! {
-        // The first poll of `announce` binds its socket.
+        // The first poll of `register` binds its socket.
         biased;
-        () = core.announce() => panic!("the announcer stopped"),
-        found = searcher.find() => found.unwrap(),
+        () = core.register() => panic!("the responder stopped"),
+        result = searcher.find() => result.unwrap(),
     }
 }
 
-/// A search listens for a fixed time, so a busy machine may need several.
+/// A lookup waits for a fixed time, so a busy machine may need several.
 async fn wait_until_found(config: McastConfig) {
-    let found = async { while !finds(config.clone(), config.clone()).await {} };
-    tokio::time::timeout(Duration::from_secs(30), found)
+    let retry_loop = async { while !finds(config.clone(), config.clone()).await {} };
+    tokio::time::timeout(Duration::from_secs(30), retry_loop)
         .await
         .expect("the core was not found");
 }
 
-/// Whether a core with the one configuration is found with the other.
+/// Whether a core configured with `core` is found by a node configured with `searcher`.
 async fn finds(core: McastConfig, searcher: McastConfig) -> bool {
-    let own = Own {
+    let local_core = LocalCore {
         name: NodeName::new("core1@127.0.0.1").unwrap(),
         address: "127.0.0.1:4370".to_owned(),
     };
-    let found = search(&Mcast::new(core, Some(own)), &Mcast::new(searcher, None)).await;
-    assert_eq!(found.remark.is_some(), found.places.is_empty());
-    found.places == ["127.0.0.1:4370"]
+    let result = lookup(
+        &Mcast::new(core, Some(local_core)),
+        &Mcast::new(searcher, None),
+    )
+    .await;
+    assert_eq!(result.warning.is_some(), result.addresses.is_empty());
+    result.addresses == ["127.0.0.1:4370"]
 }
 
 #[tokio::test]
-async fn cores_are_found_by_those_who_have_the_same() {
+async fn discovery_requires_matching_secret_group_and_port() {
     let port = free_port();
-    let same = || config(&[port]);
-    wait_until_found(same()).await;
-    let mut other = same();
-    other.secret[0] = 1;
-    assert!(!finds(same(), other).await);
-    let mut other = same();
-    other.group = Ipv4Addr::new(239, 192, 0, 78);
-    assert!(!finds(same(), other).await);
-    assert!(!finds(same(), config(&[free_port()])).await);
+    let base_config = || config(&[port]);
+    wait_until_found(base_config()).await;
+    let mut mismatched = base_config();
+    mismatched.secret[0] = 1;
+    assert!(!finds(base_config(), mismatched).await);
+    let mut mismatched = base_config();
+    mismatched.group = Ipv4Addr::new(239, 192, 0, 78);
+    assert!(!finds(base_config(), mismatched).await);
+    assert!(!finds(base_config(), config(&[free_port()])).await);
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_is_passed_over() {
+async fn port_in_use_is_skipped() {
     let ports = [free_port(), free_port()];
-    let taken = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, ports[0])).unwrap();
+    let occupying_socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, ports[0])).unwrap();
     wait_until_found(config(&ports)).await;
-    let own = Own {
+    let local_core = LocalCore {
         name: NodeName::new("core1@127.0.0.1").unwrap(),
         address: "127.0.0.1:4370".to_owned(),
     };
-    let core = Mcast::new(config(&ports[..1]), Some(own));
-    let remark = search(&core, &core).await.remark.unwrap();
+    let core = Mcast::new(config(&ports[..1]), Some(local_core));
+    let warning = lookup(&core, &core).await.warning.unwrap();
     assert!(
-        remark
-            .what
-            .starts_with("cannot be found by multicast on 127.0.0.1: "),
-        "{remark}"
+        warning
+            .message
+            .starts_with("cannot respond by multicast on 127.0.0.1: "),
+        "{warning}"
     );
-    assert!(remark.hint.unwrap().contains("cluster.mcast.ports"));
-    drop(taken);
+    assert!(warning.hint.unwrap().contains("cluster.mcast.ports"));
+    drop(occupying_socket);
 }
 
 #[tokio::test]
-async fn an_interface_that_this_machine_has_not() {
-    let mut elsewhere = config(&[free_port()]);
-    elsewhere.interface = Ipv4Addr::new(192, 0, 2, 1);
-    let fault = Mcast::new(elsewhere, None).find().await.unwrap_err();
+async fn nonexistent_interface_is_reported() {
+    let mut bad_interface = config(&[free_port()]);
+    bad_interface.interface = Ipv4Addr::new(192, 0, 2, 1);
+    let error = Mcast::new(bad_interface, None).find().await.unwrap_err();
     assert!(
-        fault
-            .what
-            .starts_with("cannot ask by multicast on 192.0.2.1: "),
-        "{fault}"
+        error
+            .message
+            .starts_with("cannot query by multicast on 192.0.2.1: "),
+        "{error}"
     );
-    assert!(fault.hint.unwrap().contains("cluster.mcast.iface"));
+    assert!(error.hint.unwrap().contains("cluster.mcast.iface"));
 }

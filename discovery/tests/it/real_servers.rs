@@ -1,10 +1,11 @@
-//! Strategies against servers that are installed on this machine; `.ci/full` does that.
+//! Tests for the `dns` and `etcd` discovery strategies against real BIND and etcd servers. They are
+//! ignored by default; `.ci/full` installs the servers and runs them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_discovery::{
-    Dns, DnsConfig, Etcd, EtcdConfig, Files, Own, RecordType, Server, Strategy,
+    ClientTlsFiles, Dns, DnsConfig, Etcd, EtcdConfig, LocalCore, RecordType, Server, Strategy,
 };
 use quorate_model::cluster::node_name::NodeName;
 
@@ -23,101 +24,107 @@ fn dns(server: &NameServer, name: &str, record_type: RecordType) -> Dns {
     })
 }
 
-async fn places(strategy: &dyn Strategy) -> Vec<String> {
-    let mut places = strategy.find().await.unwrap().places;
-    places.sort_unstable();
-    places
+async fn find_addresses(strategy: &dyn Strategy) -> Vec<String> {
+    let mut addresses = strategy.find().await.unwrap().addresses;
+    addresses.sort_unstable();
+    addresses
 }
 
-/// Asks again until it is so.
-async fn wait_for(strategy: &dyn Strategy, expected: &[&str]) {
-    let end = Instant::now() + Duration::from_secs(60);
+/// Repeats the lookup until it returns the `expected` addresses.
+async fn wait_for_addresses(strategy: &dyn Strategy, expected: &[&str]) {
+    let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let found = strategy.find().await.map(|mut found| {
-            found.places.sort_unstable();
-            found.places
+        let result = strategy.find().await.map(|mut result| {
+            result.addresses.sort_unstable();
+            result.addresses
         });
-        if found.as_deref() == Ok(&expected.iter().map(ToString::to_string).collect::<Vec<_>>()) {
+        if result.as_deref() == Ok(&expected.iter().map(ToString::to_string).collect::<Vec<_>>()) {
             return;
         }
-        assert!(Instant::now() < end, "{found:?}, not {expected:?}");
+        assert!(
+            Instant::now() < deadline,
+            "expected {expected:?}, got {result:?}"
+        );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bind9: run by .ci/full"]
-async fn records_of_each_type() {
+async fn dns_resolves_a_aaaa_and_srv_records() {
     let server = NameServer::start(
         "cores A 10.0.0.1\ncores A 10.0.0.2\ncores AAAA fd00::1\n\
          _quorate._udp SRV 0 0 5001 core1\n_quorate._udp SRV 0 0 5002 core2\n\
          _quorate._udp SRV 0 0 5003 gone\ncore1 A 10.0.0.1\ncore2 AAAA fd00::2",
     );
     let a = dns(&server, "cores.test", RecordType::A);
-    assert_eq!(places(&a).await, ["10.0.0.1:4370", "10.0.0.2:4370"]);
+    assert_eq!(find_addresses(&a).await, ["10.0.0.1:4370", "10.0.0.2:4370"]);
     let aaaa = dns(&server, "cores.test.", RecordType::Aaaa);
-    assert_eq!(places(&aaaa).await, ["[fd00::1]:4370"]);
+    assert_eq!(find_addresses(&aaaa).await, ["[fd00::1]:4370"]);
     let srv = dns(&server, "_quorate._udp.test", RecordType::Srv);
-    let found = srv.find().await.unwrap();
-    let remark = found.remark.unwrap().what;
+    let result = srv.find().await.unwrap();
+    let warning = result.warning.unwrap().message;
     assert!(
-        remark.starts_with("gone.test, which _quorate._udp.test names"),
-        "{remark}"
+        warning.starts_with("cannot resolve gone.test, an SRV target of _quorate._udp.test"),
+        "{warning}"
     );
-    // Who may be where a name leads that has no address, nobody knows.
+    // An SRV target that does not resolve is still returned, because it may be a core.
     assert_eq!(
-        places(&srv).await,
+        find_addresses(&srv).await,
         ["10.0.0.1:5001", "[fd00::2]:5002", "gone.test:5003"]
     );
-    let remark = dns(&server, "core1.test", RecordType::Aaaa)
+    let warning = dns(&server, "core1.test", RecordType::Aaaa)
         .find()
         .await
         .unwrap()
-        .remark;
+        .warning;
     assert_eq!(
-        remark.unwrap().what,
-        "the name core1.test exists and has no AAAA records"
+        warning.unwrap().message,
+        "the name core1.test exists but has no AAAA records"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bind9: run by .ci/full"]
-async fn a_name_that_comes_and_servers_that_cannot_say() {
+async fn dns_follows_record_changes_and_reports_server_failures() {
     let mut server = NameServer::start("");
     let cores = dns(&server, "cores.test", RecordType::A);
     let absent = cores.find().await.unwrap();
-    assert!(absent.places.is_empty());
-    let remark = absent.remark.unwrap();
-    assert_eq!(remark.what, "the name cores.test does not exist (NXDOMAIN)");
-    server.change("cores A 10.0.0.1");
-    // The zone lets others remember for ten minutes that it is not there.
-    wait_for(&cores, &["10.0.0.1:4370"]).await;
-    server.change("cores A 10.0.0.1\ncores A 10.0.0.2");
-    wait_for(&cores, &["10.0.0.1:4370", "10.0.0.2:4370"]).await;
+    assert!(absent.addresses.is_empty());
+    let warning = absent.warning.unwrap();
+    assert_eq!(
+        warning.message,
+        "the name cores.test does not exist (NXDOMAIN)"
+    );
+    server.set_records("cores A 10.0.0.1");
+    // The zone's negative TTL is ten minutes; the strategy must not cache NXDOMAIN that long.
+    wait_for_addresses(&cores, &["10.0.0.1:4370"]).await;
+    server.set_records("cores A 10.0.0.1\ncores A 10.0.0.2");
+    wait_for_addresses(&cores, &["10.0.0.1:4370", "10.0.0.2:4370"]).await;
     let broken = dns(&server, "cores.broken", RecordType::A);
-    let fault = broken.find().await.unwrap_err();
+    let error = broken.find().await.unwrap_err();
     assert!(
-        fault.what.contains("cannot say what cores.broken is"),
-        "{fault}"
+        error.message.contains("failed to resolve cores.broken"),
+        "{error}"
     );
     drop(server);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let fault = cores.find().await.unwrap_err();
+    let error = cores.find().await.unwrap_err();
     assert!(
-        fault
-            .what
-            .starts_with("no name server answers for cores.test"),
-        "{fault}"
+        error
+            .message
+            .starts_with("no name server responded for cores.test"),
+        "{error}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bind9: run by .ci/full"]
-async fn an_answer_that_is_too_long_for_udp() {
-    let records = (0..100).map(|it| format!("cores A 10.0.1.{it}\n"));
+async fn dns_falls_back_to_tcp_for_large_responses() {
+    let records = (0..100).map(|index| format!("cores A 10.0.1.{index}\n"));
     let server = NameServer::start(&records.collect::<String>());
     assert_eq!(
-        places(&dns(&server, "cores.test", RecordType::A))
+        find_addresses(&dns(&server, "cores.test", RecordType::A))
             .await
             .len(),
         100
@@ -135,36 +142,39 @@ fn etcd_config(cluster: &EtcdCluster, is_tls: bool) -> EtcdConfig {
         prefix: "iot/quorate".to_owned(),
         cluster_name: "main".to_owned(),
         node_ttl: TTL,
-        user: None,
-        files: Files::default(),
+        credentials: None,
+        tls_files: ClientTlsFiles::default(),
     }
 }
 
-fn core(number: u32) -> Own {
-    Own {
+fn local_core(number: u32) -> LocalCore {
+    LocalCore {
         name: NodeName::new(format!("core{number}@h")).unwrap(),
         address: format!("10.0.0.{number}:4370"),
     }
 }
 
-/// Is found until the task ends.
-fn announced(config: &EtcdConfig, number: u32) -> (Arc<Etcd>, tokio::task::JoinHandle<()>) {
-    let etcd = Arc::new(Etcd::new(config.clone(), Some(core(number))));
-    let kept = Arc::clone(&etcd);
-    (etcd, tokio::spawn(async move { kept.announce().await }))
+/// Spawns a task that keeps core `number` registered until the task is aborted.
+fn spawn_registered(config: &EtcdConfig, number: u32) -> (Arc<Etcd>, tokio::task::JoinHandle<()>) {
+    let etcd = Arc::new(Etcd::new(config.clone(), Some(local_core(number))));
+    let registrant = Arc::clone(&etcd);
+    (
+        etcd,
+        tokio::spawn(async move { registrant.register().await }),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
-async fn cores_are_in_etcd_for_as_long_as_they_live() {
+async fn etcd_lists_cores_while_they_renew_their_leases() {
     let server = EtcdCluster::start(1, None);
     let config = etcd_config(&server, false);
-    let (first, kept) = announced(&config, 1);
-    let (_second, dies) = announced(&config, 2);
+    let (first, first_task) = spawn_registered(&config, 1);
+    let (_second, second_task) = spawn_registered(&config, 2);
     let searcher = Etcd::new(config.clone(), None);
     let both = ["10.0.0.1:4370", "10.0.0.2:4370"];
-    wait_for(&searcher, &both).await;
-    let keys = server.control(&["get", "--prefix", "iot/quorate/main/cores/", "--keys-only"]);
+    wait_for_addresses(&searcher, &both).await;
+    let keys = server.etcdctl(&["get", "--prefix", "iot/quorate/main/cores/", "--keys-only"]);
     assert_eq!(
         keys.split_whitespace().collect::<Vec<_>>(),
         [
@@ -172,66 +182,69 @@ async fn cores_are_in_etcd_for_as_long_as_they_live() {
             "iot/quorate/main/cores/core2@h"
         ]
     );
-    // Those of other clusters are none of this one.
-    server.control(&["put", "iot/quorate/other/cores/core1@h", "10.9.9.9:1"]);
-    server.control(&["put", "iot/quorate/main2/cores/core1@h", "10.9.9.9:1"]);
-    // It lives on for longer than a lease lasts.
+    // Keys of other clusters must be ignored.
+    server.etcdctl(&["put", "iot/quorate/other/cores/core1@h", "10.9.9.9:1"]);
+    server.etcdctl(&["put", "iot/quorate/main2/cores/core1@h", "10.9.9.9:1"]);
+    // Renewal keeps the cores registered beyond the lease TTL.
     tokio::time::sleep(TTL + TTL / 2).await;
-    assert_eq!(places(&searcher).await, both);
-    let leases = server.control(&["lease", "list"]);
+    assert_eq!(find_addresses(&searcher).await, both);
+    let leases = server.etcdctl(&["lease", "list"]);
     let leases: Vec<&str> = leases.lines().skip(1).collect();
-    let life = server.control(&["lease", "timetolive", leases[0]]);
-    assert!(life.contains(&format!("TTL({}s)", TTL.as_secs())), "{life}");
-    // Somebody ends all leases: a core that lives makes another one.
+    let ttl_output = server.etcdctl(&["lease", "timetolive", leases[0]]);
+    assert!(
+        ttl_output.contains(&format!("TTL({}s)", TTL.as_secs())),
+        "{ttl_output}"
+    );
+    // Running cores register again after their leases are revoked.
     for lease in leases {
-        server.control(&["lease", "revoke", lease]);
+        server.etcdctl(&["lease", "revoke", lease]);
     }
-    assert!(places(&searcher).await.is_empty());
-    wait_for(&searcher, &both).await;
-    // Or of the keys.
-    server.control(&["del", "--prefix", "iot/quorate/main/"]);
-    wait_for(&searcher, &both).await;
-    dies.abort();
-    wait_for(&searcher, &both[..1]).await;
-    kept.abort();
-    first.withdraw().await;
-    assert!(places(&searcher).await.is_empty());
+    assert!(find_addresses(&searcher).await.is_empty());
+    wait_for_addresses(&searcher, &both).await;
+    // They also register again after their keys are deleted.
+    server.etcdctl(&["del", "--prefix", "iot/quorate/main/"]);
+    wait_for_addresses(&searcher, &both).await;
+    second_task.abort();
+    wait_for_addresses(&searcher, &both[..1]).await;
+    first_task.abort();
+    first.deregister().await;
+    assert!(find_addresses(&searcher).await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
-async fn one_of_three_servers_may_die_and_all_may_come_back() {
+async fn etcd_registration_survives_failover_and_full_outage() {
     let mut servers = EtcdCluster::start(3, None);
     let config = etcd_config(&servers, false);
-    let (etcd, _kept) = announced(&config, 1);
-    wait_for(&*etcd, &["10.0.0.1:4370"]).await;
+    let (etcd, _task) = spawn_registered(&config, 1);
+    wait_for_addresses(&*etcd, &["10.0.0.1:4370"]).await;
     servers.kill(0);
-    // The lease is kept with those that are left.
+    // The lease is renewed through the remaining servers.
     tokio::time::sleep(2 * TTL).await;
-    assert_eq!(places(&*etcd).await, ["10.0.0.1:4370"]);
+    assert_eq!(find_addresses(&*etcd).await, ["10.0.0.1:4370"]);
     servers.kill_all();
-    let fault = etcd.find().await.unwrap_err();
+    let error = etcd.find().await.unwrap_err();
     assert!(
-        fault.what.starts_with("no etcd server answers: "),
-        "{fault}"
+        error.message.starts_with("no etcd server is available: "),
+        "{error}"
     );
-    assert!(fault.hint.unwrap().contains("cluster.etcd.server"));
-    // For much longer than a lease.
+    assert!(error.hint.unwrap().contains("cluster.etcd.server"));
+    // Keep etcd down for much longer than the lease TTL.
     tokio::time::sleep(Duration::from_secs(60)).await;
     servers.start_all();
-    wait_for(&*etcd, &["10.0.0.1:4370"]).await;
+    wait_for_addresses(&*etcd, &["10.0.0.1:4370"]).await;
     tokio::time::sleep(2 * TTL).await;
-    wait_for(&*etcd, &["10.0.0.1:4370"]).await;
+    wait_for_addresses(&*etcd, &["10.0.0.1:4370"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
-async fn with_certificates_and_a_password() {
-    let home = tempfile::tempdir().unwrap();
-    let [ca, cert, key] = authority::write_certificates(home.path());
-    let files = Files {
+async fn etcd_with_tls_and_password_authentication() {
+    let dir = tempfile::tempdir().unwrap();
+    let [ca, cert, key] = authority::write_certificates(dir.path());
+    let files = ClientTlsFiles {
         ca: Some(ca.clone()),
-        own: None,
+        identity: None,
     };
     let server = EtcdCluster::start(
         1,
@@ -239,10 +252,10 @@ async fn with_certificates_and_a_password() {
             ca,
             cert,
             key,
-            asks_clients: false,
+            requires_client_cert: false,
         }),
     );
-    for words in [
+    for command in [
         "user add root:hush",
         "user add quorate:whisper",
         "role add cores",
@@ -255,101 +268,101 @@ async fn with_certificates_and_a_password() {
         "user grant-role root root",
         "auth enable",
     ] {
-        server.control(&words.split(' ').collect::<Vec<_>>());
+        server.etcdctl(&command.split(' ').collect::<Vec<_>>());
     }
-    let with = |user: Option<(&str, &str)>, prefix: &str| EtcdConfig {
-        user: user.map(|(name, password)| (name.to_owned(), password.to_owned())),
+    let config_with = |user: Option<(&str, &str)>, prefix: &str| EtcdConfig {
+        credentials: user.map(|(name, password)| (name.to_owned(), password.to_owned())),
         prefix: prefix.to_owned(),
-        files: files.clone(),
+        tls_files: files.clone(),
         ..etcd_config(&server, true)
     };
-    let right = with(Some(("quorate", "whisper")), "iot/quorate");
-    let (etcd, _kept) = announced(&right, 1);
-    wait_for(&*etcd, &["10.0.0.1:4370"]).await;
-    let (reader, _unheard) = announced(&with(Some(("reader", "look")), "iot/quorate"), 2);
-    let end = Instant::now() + Duration::from_secs(20);
-    let remark = loop {
-        match reader.find().await.unwrap().remark {
-            Some(remark) => break remark.what,
+    let valid = config_with(Some(("quorate", "whisper")), "iot/quorate");
+    let (etcd, _task) = spawn_registered(&valid, 1);
+    wait_for_addresses(&*etcd, &["10.0.0.1:4370"]).await;
+    let (reader, _reader_task) =
+        spawn_registered(&config_with(Some(("reader", "look")), "iot/quorate"), 2);
+    let deadline = Instant::now() + Duration::from_secs(20);
+    let warning = loop {
+        match reader.find().await.unwrap().warning {
+            Some(warning) => break warning.message,
             None => assert!(
-                Instant::now() < end,
-                "nobody says that this core is not found"
+                Instant::now() < deadline,
+                "the registration failure was never reported"
             ),
         }
     };
     assert!(
-        remark.starts_with("others do not find this core: etcd does not let"),
-        "{remark}"
+        warning.starts_with("cannot register this core: etcd denied access"),
+        "{warning}"
     );
-    for wrong in [
-        with(None, "iot/quorate"),
-        with(Some(("quorate", "wisper")), "iot/quorate"),
-        with(Some(("quorate", "whisper")), "elsewhere"),
+    for invalid in [
+        config_with(None, "iot/quorate"),
+        config_with(Some(("quorate", "wisper")), "iot/quorate"),
+        config_with(Some(("quorate", "whisper")), "elsewhere"),
     ] {
-        let fault = Etcd::new(wrong, None).find().await.unwrap_err();
-        assert!(
-            fault.what.starts_with("etcd does not let this node in: "),
-            "{fault}"
-        );
-        assert!(fault.hint.unwrap().contains("cluster.etcd.user"));
+        let error = Etcd::new(invalid, None).find().await.unwrap_err();
+        assert!(error.message.starts_with("etcd denied access: "), "{error}");
+        assert!(error.hint.unwrap().contains("cluster.etcd.user"));
     }
-    let distrusting = EtcdConfig {
-        files: Files::default(),
-        ..right
+    let without_ca = EtcdConfig {
+        tls_files: ClientTlsFiles::default(),
+        ..valid
     };
-    let fault = Etcd::new(distrusting, None).find().await.unwrap_err();
-    assert!(fault.what.contains("is not trusted"), "{fault}");
+    let error = Etcd::new(without_ca, None).find().await.unwrap_err();
+    assert!(error.message.contains("TLS handshake with"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
-async fn a_server_that_asks_for_a_certificate() {
-    let home = tempfile::tempdir().unwrap();
-    let [ca, cert, key] = authority::write_certificates(home.path());
+async fn etcd_with_client_certificate_authentication() {
+    let dir = tempfile::tempdir().unwrap();
+    let [ca, cert, key] = authority::write_certificates(dir.path());
     let server = EtcdCluster::start(
         1,
         Some(TlsFiles {
             ca: ca.clone(),
             cert: cert.clone(),
             key: key.clone(),
-            asks_clients: true,
+            requires_client_cert: true,
         }),
     );
-    let with = |own| EtcdConfig {
-        files: Files {
+    let config_with = |identity| EtcdConfig {
+        tls_files: ClientTlsFiles {
             ca: Some(ca.clone()),
-            own,
+            identity,
         },
         ..etcd_config(&server, true)
     };
-    let (etcd, _kept) = announced(&with(Some((cert, key))), 1);
-    wait_for(&*etcd, &["10.0.0.1:4370"]).await;
-    let fault = Etcd::new(with(None), None).find().await.unwrap_err();
-    let hint = fault.hint.unwrap();
-    assert!(hint.contains("cluster.etcd."), "{}; {hint}", fault.what);
+    let (etcd, _task) = spawn_registered(&config_with(Some((cert, key))), 1);
+    wait_for_addresses(&*etcd, &["10.0.0.1:4370"]).await;
+    let error = Etcd::new(config_with(None), None).find().await.unwrap_err();
+    let hint = error.hint.unwrap();
+    assert!(hint.contains("cluster.etcd."), "{}; {hint}", error.message);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
-async fn one_cluster_is_formed_by_a_key() {
+async fn etcd_allows_only_one_cluster_to_form() {
     let server = EtcdCluster::start(1, None);
     let config = etcd_config(&server, false);
     let claims = (0..10).map(|number| {
         let etcd = Etcd::new(config.clone(), None);
-        async move { etcd.claim(format!("cluster{number}")).await.is_ok() }
+        async move { etcd.claim_cluster(format!("cluster{number}")).await.is_ok() }
     });
-    let claimed = futures::future::join_all(claims).await;
-    assert_eq!(claimed.iter().filter(|it| **it).count(), 1);
-    let winner = claimed.iter().position(|it| *it).unwrap();
+    let outcomes = futures::future::join_all(claims).await;
+    assert_eq!(outcomes.iter().filter(|succeeded| **succeeded).count(), 1);
+    let winner = outcomes.iter().position(|succeeded| *succeeded).unwrap();
     let etcd = Etcd::new(config, None);
-    etcd.claim(format!("cluster{winner}")).await.unwrap();
-    let refused = etcd.claim("late".to_owned()).await.unwrap_err();
+    etcd.claim_cluster(format!("cluster{winner}"))
+        .await
+        .unwrap();
+    let error = etcd.claim_cluster("late".to_owned()).await.unwrap_err();
     assert_eq!(
-        refused.what,
-        format!("etcd says that the cluster cluster{winner} was formed already")
+        error.message,
+        format!("etcd records that cluster cluster{winner} has already been formed")
     );
     assert!(
-        refused
+        error
             .hint
             .unwrap()
             .ends_with("etcdctl del iot/quorate/main/formed")

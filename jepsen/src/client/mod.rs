@@ -1,10 +1,16 @@
-//! MQTT clients that do what their scripts say, and tell what comes of it.
+//! Scripted MQTT clients that generate the load and record every operation in the history.
+//!
+//! - `connection`: one MQTT connection, backed by one of two drivers.
+//! - `rumqttc_driver`: the driver for clean sessions, built on rumqttc's event loop.
+//! - `raw`: the hand-written driver for persistent sessions.
+//! - `tracker`: matches acknowledgements to pending operations.
+//! - `payload`: checksummed message payloads.
 
-mod ledger;
-mod library;
-mod link;
+mod connection;
 mod payload;
 mod raw;
+mod rumqttc_driver;
+mod tracker;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,246 +21,262 @@ use quorate_checkers::history::{Message, Phase};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::link::{Knock, Link, Standing, locked};
-use self::raw::Memory;
-use crate::plan::{Deed, Script, Step};
+use self::connection::{ConnectOptions, Connection, ConnectionState, lock};
+use self::raw::SessionState;
+use crate::plan::{Op, Script, Step};
 use crate::recorder::Recorder;
 
-/// What is later than that is left out: nobody does in a second what was planned for ten.
-const LATE: Duration = Duration::from_secs(1);
-/// Before it tries to connect again.
-const PAUSE: Duration = Duration::from_millis(200);
-/// A topic of which nothing has come by then retains nothing.
-const READING: Duration = Duration::from_secs(10);
-/// Connections that others have replaced, and that are listened to all the same.
-const MOST_FORMER: usize = 3;
+/// Steps overdue by more than this are skipped, so that a client does not send a burst after a
+/// stall. Also the interval between probes on superseded connections.
+const MAX_STEP_DELAY: Duration = Duration::from_secs(1);
+/// Delay before reconnecting, and the interval at which an idle client checks its connection.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// A topic is assumed to have no retained message if none arrives within this time.
+const RETAINED_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many superseded connections a client keeps open.
+const MAX_SUPERSEDED_CONNECTIONS: usize = 3;
 
-/// Where clients can go.
+/// A node that accepts MQTT clients, and its listener address.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct MqttEndpoint {
     pub(crate) node: String,
     pub(crate) address: SocketAddr,
 }
 
+/// A client that executes its script and reconnects whenever its connection ends.
 pub(crate) struct Client {
     script: Script,
-    places: Arc<Vec<Place>>,
+    endpoints: Arc<Vec<MqttEndpoint>>,
     recorder: Recorder,
-    author: Author,
+    messages: MessageGenerator,
     phase: watch::Receiver<Phase>,
-    /// Whether it is in, and has all that it wants.
-    is_content: watch::Sender<bool>,
-    began: Instant,
-    link: Option<Link>,
-    former: Vec<Link>,
-    asked_late: Instant,
-    memory: Option<Arc<Mutex<Memory>>>,
-    /// Whether its session, if there still is one, has all that it wants.
+    /// Whether the client is connected and has no outstanding requests. Publishes count only after
+    /// the final publishes have been sent.
+    is_ready: watch::Sender<bool>,
+    start: Instant,
+    connection: Option<Connection>,
+    /// Older connections, left open after a takeover to check that they are no longer served.
+    superseded: Vec<Connection>,
+    last_probe: Instant,
+    /// Client-side session state; `None` unless the session is persistent.
+    session: Option<Arc<Mutex<SessionState>>>,
+    /// Whether all subscriptions were acknowledged when the previous connection ended. If not, they
+    /// are sent again even if the session is resumed.
     is_subscribed: bool,
-    back_at: Instant,
-    /// All that it publishes to, and whether it is retained there.
+    reconnect_at: Instant,
+    /// Each topic that the script publishes to, with its retain flag.
     topics: BTreeSet<(String, bool)>,
 }
 
 impl Client {
+    /// Returns the client and a receiver that reports whether it is ready.
     pub(crate) fn new(
         script: Script,
-        places: Arc<Vec<Place>>,
+        endpoints: Arc<Vec<MqttEndpoint>>,
         recorder: Recorder,
         phase: watch::Receiver<Phase>,
     ) -> (Self, watch::Receiver<bool>) {
-        let (is_content, watched) = watch::channel(false);
+        let (is_ready, ready_rx) = watch::channel(false);
         let now = Instant::now();
-        let topics = script.steps.iter().filter_map(|step| match &step.deed {
-            Deed::Publish { topic, retain, .. } => Some((topic.clone(), *retain)),
+        let topics = script.steps.iter().filter_map(|step| match &step.op {
+            Op::Publish { topic, retain, .. } => Some((topic.clone(), *retain)),
             _ => None,
         });
         let client = Self {
             topics: topics.collect(),
-            memory: script.is_lasting.then(Arc::default),
-            author: Author {
-                run: recorder.run().to_owned(),
-                client: script.client.clone(),
+            session: script.is_persistent.then(Arc::default),
+            messages: MessageGenerator {
+                run_id: recorder.run_id().to_owned(),
+                client_id: script.client_id.clone(),
                 sequence: 0,
             },
             script,
-            places,
+            endpoints,
             recorder,
             phase,
-            is_content,
-            began: now,
-            link: None,
-            former: Vec::new(),
-            asked_late: now,
+            is_ready,
+            start: now,
+            connection: None,
+            superseded: Vec::new(),
+            last_probe: now,
             is_subscribed: false,
-            back_at: now,
+            reconnect_at: now,
         };
-        (client, watched)
+        (client, ready_rx)
     }
 
     pub(crate) async fn run(mut self) {
         let mut steps = std::mem::take(&mut self.script.steps)
             .into_iter()
             .peekable();
-        let mut has_said_last = false;
+        let mut final_publishes_sent = false;
         loop {
             let phase = *self.phase.borrow_and_update();
             match phase {
-                Phase::Over | Phase::Stopped => return,
-                Phase::LastWords if !has_said_last => {
-                    has_said_last = true;
-                    self.say_last();
+                Phase::Finished | Phase::Aborted => return,
+                Phase::FinalPublish if !final_publishes_sent => {
+                    final_publishes_sent = true;
+                    self.send_final_publishes();
                 }
-                Phase::Load | Phase::Healed | Phase::Settled | Phase::LastWords => {}
+                Phase::Load | Phase::Healed | Phase::Converged | Phase::FinalPublish => {}
             }
-            if self.link.as_ref().is_none_or(Link::is_over) {
-                self.drop_link();
-                // Once all is healed, everybody comes back.
+            if self.connection.as_ref().is_none_or(Connection::is_closed) {
+                self.take_connection();
+                // Planned offline time applies only during the load; afterwards, reconnect
+                // immediately.
                 if phase == Phase::Load {
-                    sleep_until(self.back_at).await;
+                    sleep_until(self.reconnect_at).await;
                 }
                 self.connect().await;
             }
-            let is_content = self
-                .link
-                .as_ref()
-                .is_some_and(|link| !link.is_over() && link.is_idle(has_said_last));
-            self.is_content
-                .send_if_modified(|former| std::mem::replace(former, is_content) != is_content);
-            if self.asked_late.elapsed() > LATE && phase == Phase::Load {
-                self.ask_late();
+            let is_ready = self.connection.as_ref().is_some_and(|connection| {
+                !connection.is_closed() && connection.is_idle(final_publishes_sent)
+            });
+            self.is_ready
+                .send_if_modified(|was_ready| std::mem::replace(was_ready, is_ready) != is_ready);
+            if self.last_probe.elapsed() > MAX_STEP_DELAY && phase == Phase::Load {
+                self.probe_superseded();
             }
-            let next = steps
+            let next_step_at = steps
                 .peek()
-                .map(|step| self.began + Duration::from_millis(step.at_ms));
-            let is_acting = phase == Phase::Load && next.is_some();
-            let look = Instant::now() + PAUSE;
+                .map(|step| self.start + Duration::from_millis(step.at_ms));
+            let has_step = phase == Phase::Load && next_step_at.is_some();
+            let next_poll = Instant::now() + RETRY_INTERVAL;
             tokio::select! {
-                () = sleep_until(next.unwrap_or(look)), if is_acting => {
+                () = sleep_until(next_step_at.unwrap_or(next_poll)), if has_step => {
                     if let Some(step) = steps.next() {
-                        self.act(step).await;
+                        self.execute_step(step).await;
                     }
                 }
-                () = sleep_until(look) => {}
+                () = sleep_until(next_poll) => {}
                 _ = self.phase.changed() => {}
             }
         }
     }
 
     async fn connect(&mut self) {
-        let place = &self.places[self.script.home as usize % self.places.len()];
-        let will = self.script.is_mortal.then(|| {
-            let topic = format!("will/{}", self.script.client);
-            self.author.message(topic, 1, false)
+        let endpoint = &self.endpoints[self.script.replicant as usize % self.endpoints.len()];
+        let will = self.script.has_will.then(|| {
+            let topic = format!("will/{}", self.script.client_id);
+            self.messages.next_message(topic, 1, false)
         });
-        let knock = Knock {
-            client: self.script.client.clone(),
-            node: place.node.clone(),
-            address: place.address,
+        let options = ConnectOptions {
+            client_id: self.script.client_id.clone(),
+            node: endpoint.node.clone(),
+            address: endpoint.address,
             will,
-            memory: self.memory.clone(),
-            patience: Duration::from_millis(self.script.patience_ms),
+            session: self.session.clone(),
+            connect_timeout: Duration::from_millis(self.script.connect_timeout_ms),
         };
-        self.link = Link::open(&self.recorder, knock).await;
-        let Some(link) = &self.link else {
-            // It may have been let in, and have begun another session.
+        self.connection = Connection::open(&self.recorder, options).await;
+        let Some(connection) = &self.connection else {
+            // The node may have accepted the CONNECT and started a new session without
+            // subscriptions.
             self.is_subscribed = false;
-            self.script.home += 1;
-            return sleep(PAUSE).await;
+            self.script.replicant += 1;
+            return sleep(RETRY_INTERVAL).await;
         };
-        let is_new = matches!(
-            *link.standing.borrow(),
-            Standing::In {
+        let is_new_session = matches!(
+            *connection.state.borrow(),
+            ConnectionState::Connected {
                 session_present: false
             }
         );
-        let is_owed = is_new || !self.is_subscribed;
-        for wanted in self.script.wants.iter().filter(|_| is_owed) {
-            link.subscribe(&wanted.filter, wanted.qos);
+        let must_subscribe = is_new_session || !self.is_subscribed;
+        for subscription in self.script.subscriptions.iter().filter(|_| must_subscribe) {
+            connection.subscribe(&subscription.filter, subscription.qos);
         }
-        self.ask_late();
+        self.probe_superseded();
     }
 
-    /// On connections that another one has replaced.
-    fn ask_late(&mut self) {
-        self.asked_late = Instant::now();
-        self.former.retain(|link| !link.is_over());
-        for former in &self.former {
-            let late = self.author.message("late".to_owned(), 1, false);
-            former.publish(late);
+    /// Publishes on each superseded connection, so that the checkers can detect a node that still
+    /// serves it.
+    fn probe_superseded(&mut self) {
+        self.last_probe = Instant::now();
+        self.superseded.retain(|connection| !connection.is_closed());
+        for connection in &self.superseded {
+            let probe = self.messages.next_message("late".to_owned(), 1, false);
+            connection.publish(probe);
         }
     }
 
-    async fn act(&mut self, step: Step) {
-        let due = self.began + Duration::from_millis(step.at_ms);
-        let Some(link) = self.link.as_ref().filter(|_| due.elapsed() < LATE) else {
+    async fn execute_step(&mut self, step: Step) {
+        let due = self.start + Duration::from_millis(step.at_ms);
+        let Some(connection) = self
+            .connection
+            .as_ref()
+            .filter(|_| due.elapsed() < MAX_STEP_DELAY)
+        else {
             return;
         };
-        match step.deed {
-            Deed::Publish { topic, qos, retain } => {
-                link.publish(self.author.message(topic, qos, retain));
+        match step.op {
+            Op::Publish { topic, qos, retain } => {
+                connection.publish(self.messages.next_message(topic, qos, retain));
             }
-            Deed::Subscribe(wanted) => link.subscribe(&wanted.filter, wanted.qos),
-            Deed::Unsubscribe { filter } => link.unsubscribe(&filter),
-            Deed::Read { topic } => link.read(&topic),
-            Deed::Leave {
-                politely,
-                for_ms,
-                to,
+            Op::Subscribe(subscription) => {
+                connection.subscribe(&subscription.filter, subscription.qos);
+            }
+            Op::Unsubscribe { filter } => connection.unsubscribe(&filter),
+            Op::ReadRetained { topic } => connection.read_retained(&topic),
+            Op::Disconnect {
+                graceful,
+                offline_ms,
+                next_replicant,
             } => {
-                self.script.home = to.unwrap_or(self.script.home);
-                self.back_at = Instant::now() + Duration::from_millis(for_ms);
-                match (self.drop_link(), politely) {
-                    (Some(link), true) => link.part().await,
-                    (Some(link), false) => link.break_off(),
+                self.script.replicant = next_replicant.unwrap_or(self.script.replicant);
+                self.reconnect_at = Instant::now() + Duration::from_millis(offline_ms);
+                match (self.take_connection(), graceful) {
+                    (Some(connection), true) => connection.disconnect().await,
+                    (Some(connection), false) => connection.abort(),
                     (None, _) => {}
                 }
             }
-            Deed::Move { to } => {
-                self.script.home = to;
-                let former = self.drop_link();
-                self.former.extend(former);
-                // Both may get answers from now on.
-                let memory = self.memory.take();
-                let memory = memory.map(|memory| locked(&memory).clone());
-                self.memory = memory.map(|memory| Arc::new(Mutex::new(memory)));
-                if self.former.len() > MOST_FORMER {
-                    self.former.remove(0).break_off();
+            Op::Takeover { replicant } => {
+                self.script.replicant = replicant;
+                let old_connection = self.take_connection();
+                self.superseded.extend(old_connection);
+                // Both connections may receive acknowledgements from now on, so each needs its own
+                // copy of the session state.
+                let session = self.session.take();
+                let session = session.map(|session| lock(&session).clone());
+                self.session = session.map(|session| Arc::new(Mutex::new(session)));
+                if self.superseded.len() > MAX_SUPERSEDED_CONNECTIONS {
+                    self.superseded.remove(0).abort();
                 }
             }
         }
     }
 
-    /// One more message to each topic that it has published to: whoever is subscribed has to get
-    /// it, now that all is well.
-    fn say_last(&mut self) {
-        let Some(link) = &self.link else {
+    /// Publishes once more to each of the client's topics. All faults are healed by now, so every
+    /// subscriber must receive these messages.
+    fn send_final_publishes(&mut self) {
+        let Some(connection) = &self.connection else {
             return;
         };
         for (topic, retain) in std::mem::take(&mut self.topics) {
-            link.publish(self.author.message(topic, 1, retain));
+            connection.publish(self.messages.next_message(topic, 1, retain));
         }
     }
 
-    fn drop_link(&mut self) -> Option<Link> {
-        let link = self.link.take()?;
-        self.is_subscribed = link.is_idle(false);
-        Some(link)
+    fn take_connection(&mut self) -> Option<Connection> {
+        let connection = self.connection.take()?;
+        self.is_subscribed = connection.is_idle(false);
+        Some(connection)
     }
 }
 
-/// Writes messages that nobody has sent before.
-struct Author {
-    run: String,
-    client: String,
+/// Creates messages with unique IDs of the form `RUN.CLIENT.SEQUENCE`.
+struct MessageGenerator {
+    run_id: String,
+    client_id: String,
     sequence: u64,
 }
 
-impl Author {
-    fn message(&mut self, topic: String, qos: u8, retain: bool) -> Message {
+impl MessageGenerator {
+    fn next_message(&mut self, topic: String, qos: u8, retain: bool) -> Message {
         self.sequence += 1;
         Message {
-            id: format!("{}.{}.{}", self.run, self.client, self.sequence),
+            id: format!("{}.{}.{}", self.run_id, self.client_id, self.sequence),
             topic,
             qos,
             retain,
@@ -262,25 +284,29 @@ impl Author {
     }
 }
 
-/// Comes to that node once, and reads what is retained there.
-pub(crate) async fn read(recorder: &Recorder, place: &Place, topics: &BTreeSet<String>) {
-    let knock = Knock {
-        client: format!("reader-at-{}", place.node),
-        node: place.node.clone(),
-        address: place.address,
+/// Connects to `endpoint` with a new client and reads the retained message of each topic.
+pub(crate) async fn read_retained(
+    recorder: &Recorder,
+    endpoint: &MqttEndpoint,
+    topics: &BTreeSet<String>,
+) {
+    let options = ConnectOptions {
+        client_id: format!("reader-at-{}", endpoint.node),
+        node: endpoint.node.clone(),
+        address: endpoint.address,
         will: None,
-        memory: None,
-        patience: READING,
+        session: None,
+        connect_timeout: RETAINED_READ_TIMEOUT,
     };
-    let Some(link) = Link::open(recorder, knock).await else {
+    let Some(connection) = Connection::open(recorder, options).await else {
         return;
     };
     for topic in topics {
-        link.read(topic);
+        connection.read_retained(topic);
     }
-    let end = Instant::now() + READING;
-    while !link.has_read() && Instant::now() < end {
+    let deadline = Instant::now() + RETAINED_READ_TIMEOUT;
+    while !connection.reads_complete() && Instant::now() < deadline {
         sleep(Duration::from_millis(20)).await;
     }
-    link.part().await;
+    connection.disconnect().await;
 }

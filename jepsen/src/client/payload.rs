@@ -1,18 +1,20 @@
-//! What messages carry: who they are, and a checksum of that.
+//! Payloads of test messages: the message ID and a checksum, so that receivers can identify a
+//! message and detect corruption.
 
-/// `ID CRC`, in text that people can read.
+/// Encodes `id` as the text `ID CRC32`.
 pub(super) fn encode(id: &str) -> Vec<u8> {
     format!("{id} {:08x}", crc32fast::hash(id.as_bytes())).into_bytes()
 }
 
-/// The id; or what came, marked as damaged.
+/// Returns the message ID. For a corrupt payload, returns its first characters prefixed with
+/// `corrupt: `, which matches no published ID.
 pub(super) fn decode(payload: &[u8]) -> String {
     let text = String::from_utf8_lossy(payload);
     match text.rsplit_once(' ') {
         Some((id, _)) if encode(id) == payload => id.to_owned(),
         _ => {
-            let start: String = text.chars().take(40).collect();
-            format!("damaged: {start}")
+            let prefix: String = text.chars().take(40).collect();
+            format!("corrupt: {prefix}")
         }
     }
 }
@@ -22,11 +24,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_is_noticed() {
-        let mut payload = encode("run.speaker.17");
-        assert_eq!(decode(&payload), "run.speaker.17");
+    fn corruption_is_detected() {
+        let mut payload = encode("run.client1.17");
+        assert_eq!(decode(&payload), "run.client1.17");
         payload[4] ^= 1;
-        assert!(decode(&payload).starts_with("damaged: "));
-        assert!(decode(b"").starts_with("damaged"));
+        assert!(decode(&payload).starts_with("corrupt: "));
+        assert!(decode(b"").starts_with("corrupt"));
     }
 }

@@ -1,6 +1,8 @@
-//! A client of our own for what the library does not do: keep a session over connections to
-//! several nodes, send again what was not acknowledged, and stay where it is no longer wanted.
-//! The bytes are read and written by rumqttc's codec.
+//! Hand-written MQTT 5 connection driver for persistent sessions, using only rumqttc's codec.
+//!
+//! Unlike rumqttc's event loop, it carries session state from one node to another, retransmits
+//! unacknowledged publishes, and can keep a connection open after a takeover. Outcomes are recorded
+//! in the history as `ok` or, if unknown, as `info`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,205 +23,222 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval_at};
 
-use super::ledger::{Asked, Ledger};
-use super::link::{Knock, Standing, locked, qos};
+use super::connection::{ConnectOptions, ConnectionState, lock, to_qos};
 use super::payload;
+use super::tracker::{PendingRequest, RequestTracker};
 
 const KEEP_ALIVE_S: u16 = 10;
-const PING: Duration = Duration::from_secs(5);
-/// A node that says nothing for so long is gone.
-const SILENCE: Duration = Duration::from_secs(15);
-const EXPIRY_S: u32 = 3_600;
-const QUEUE: usize = 500;
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// The connection is considered dead if nothing is received for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const SESSION_EXPIRY_S: u32 = 3_600;
+const REQUEST_QUEUE_CAPACITY: usize = 500;
 
+/// A request from the client to its driver task.
 pub(super) enum Request {
     Publish { operation: u64, message: Message },
     Subscribe { filter: String, qos: u8 },
     Unsubscribe { filter: String },
-    Part,
+    Disconnect,
 }
 
-/// Whom to tell how the connection stands.
-pub(super) struct Entering {
-    pub(super) operation: u64,
-    pub(super) ledger: Arc<Mutex<Ledger>>,
-    pub(super) standing: watch::Sender<Standing>,
+/// Reports a connection's state changes to the history and to the client.
+pub(super) struct StateReporter {
+    pub(super) connect_operation: u64,
+    pub(super) tracker: Arc<Mutex<RequestTracker>>,
+    pub(super) state: watch::Sender<ConnectionState>,
 }
 
-impl Entering {
-    pub(super) fn enter(&mut self, session_present: bool) {
-        let ledger = locked(&self.ledger);
-        let answer = Response::Entered { session_present };
-        ledger.recorder.ok(self.operation, answer);
-        self.standing.send_replace(Standing::In { session_present });
+impl StateReporter {
+    pub(super) fn connected(&mut self, session_present: bool) {
+        let tracker = lock(&self.tracker);
+        let response = Response::Connected { session_present };
+        tracker.recorder.ok(self.connect_operation, response);
+        self.state
+            .send_replace(ConnectionState::Connected { session_present });
     }
 
-    pub(super) fn end(&self, why: &str) {
-        let mut ledger = locked(&self.ledger);
-        if *self.standing.borrow() == Standing::Knocking && !ledger.is_left {
-            ledger.is_left = true;
-            ledger.recorder.info(self.operation, why);
+    pub(super) fn closed(&self, reason: &str) {
+        let mut tracker = lock(&self.tracker);
+        if *self.state.borrow() == ConnectionState::Connecting && !tracker.is_closed {
+            tracker.is_closed = true;
+            tracker.recorder.info(self.connect_operation, reason);
         }
-        ledger.end(why);
-        self.standing.send_replace(Standing::Over);
+        tracker.close(reason);
+        self.state.send_replace(ConnectionState::Closed);
     }
 }
 
-/// What a client remembers of its session, from one connection to the next.
+/// Client-side session state, kept across connections.
 #[derive(Clone, Default)]
-pub(super) struct Memory {
-    last_id: u16,
-    unanswered: BTreeMap<u16, Unanswered>,
-    /// Messages of QoS 2 that have come and may come again, also over the connection of before.
-    received: Arc<Mutex<BTreeSet<u16>>>,
+pub(super) struct SessionState {
+    last_packet_id: u16,
+    /// Outgoing QoS 1 and 2 publishes that have not completed, by packet ID.
+    in_flight: BTreeMap<u16, InFlightPublish>,
+    /// Packet IDs of received QoS 2 messages that await PUBREL, used to drop duplicates. Shared
+    /// between clones, because a superseded connection may deliver the same message.
+    awaiting_rel: Arc<Mutex<BTreeSet<u16>>>,
 }
 
 #[derive(Clone)]
-struct Unanswered {
+struct InFlightPublish {
     operation: u64,
     publish: Publish,
-    /// The node has it; what is left is to tell it that this is known.
-    is_taken: bool,
-    number: u64,
+    /// Whether PUBREC has arrived, so that only the PUBREL/PUBCOMP exchange remains.
+    has_pubrec: bool,
+    /// Position in the original sending order, which retransmission must preserve.
+    sequence: u64,
 }
 
-impl Memory {
-    /// How many messages have yet to be acknowledged.
-    pub(super) fn open(&self) -> usize {
-        let open = self.unanswered.values();
-        open.filter(|it| !it.is_taken).count()
+impl SessionState {
+    /// The number of publishes that await PUBACK or PUBREC.
+    pub(super) fn unacked_count(&self) -> usize {
+        let publishes = self.in_flight.values();
+        publishes.filter(|pending| !pending.has_pubrec).count()
     }
 
-    fn next_id(&mut self) -> u16 {
+    fn next_packet_id(&mut self) -> u16 {
         loop {
-            self.last_id = self.last_id % 60_000 + 1;
-            if !self.unanswered.contains_key(&self.last_id) {
-                return self.last_id;
+            self.last_packet_id = self.last_packet_id % 60_000 + 1;
+            if !self.in_flight.contains_key(&self.last_packet_id) {
+                return self.last_packet_id;
             }
         }
     }
 }
 
+/// Spawns the driver task. Returns the sender for its requests, and the task's handle.
 pub(super) fn start(
-    knock: Knock,
-    entering: Entering,
-    memory: Arc<Mutex<Memory>>,
+    options: ConnectOptions,
+    reporter: StateReporter,
+    session: Arc<Mutex<SessionState>>,
 ) -> (mpsc::Sender<Request>, JoinHandle<()>) {
-    let (requests, asked) = mpsc::channel(QUEUE);
-    let driver = tokio::spawn(async move {
-        let mut talk = match Talk::begin(&knock, entering, memory).await {
-            Ok(talk) => talk,
-            Err((entering, error)) => return entering.end(&error.to_string()),
+    let (request_tx, request_rx) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+    let task = tokio::spawn(async move {
+        let mut driver = match Driver::open(&options, reporter, session).await {
+            Ok(driver) => driver,
+            Err((reporter, error)) => return reporter.closed(&error.to_string()),
         };
-        let ended = talk.go_on(asked).await;
-        let why = ended.map_or_else(|error| error.to_string(), |()| "parted".to_owned());
-        talk.entering.end(&why);
+        let result = driver.run(request_rx).await;
+        let reason = result.map_or_else(
+            |error| error.to_string(),
+            |()| "the client disconnected".to_owned(),
+        );
+        driver.reporter.closed(&reason);
     });
-    (requests, driver)
+    (request_tx, task)
 }
 
-struct Talk {
+struct Driver {
     stream: TcpStream,
     input: BytesMut,
     output: BytesMut,
-    entering: Entering,
-    memory: Arc<Mutex<Memory>>,
-    heard: Instant,
+    reporter: StateReporter,
+    session: Arc<Mutex<SessionState>>,
+    last_received: Instant,
 }
 
-impl Talk {
-    async fn begin(
-        knock: &Knock,
-        entering: Entering,
-        memory: Arc<Mutex<Memory>>,
-    ) -> Result<Self, (Entering, io::Error)> {
-        let stream = match TcpStream::connect(knock.address).await {
+impl Driver {
+    async fn open(
+        options: &ConnectOptions,
+        reporter: StateReporter,
+        session: Arc<Mutex<SessionState>>,
+    ) -> Result<Self, (StateReporter, io::Error)> {
+        let stream = match TcpStream::connect(options.address).await {
             Ok(stream) => stream,
-            Err(error) => return Err((entering, error)),
+            Err(error) => return Err((reporter, error)),
         };
-        let mut talk = Self {
+        let mut driver = Self {
             stream,
             input: BytesMut::new(),
             output: BytesMut::new(),
-            entering,
-            memory,
-            heard: Instant::now(),
+            reporter,
+            session,
+            last_received: Instant::now(),
         };
-        match talk.connect(knock).await {
-            Ok(()) => Ok(talk),
-            Err(error) => Err((talk.entering, error)),
+        match driver.handshake(options).await {
+            Ok(()) => Ok(driver),
+            Err(error) => Err((driver.reporter, error)),
         }
     }
 
-    async fn connect(&mut self, knock: &Knock) -> io::Result<()> {
+    async fn handshake(&mut self, options: &ConnectOptions) -> io::Result<()> {
         self.stream.set_nodelay(true)?;
         let mut properties = ConnectProperties::new();
-        properties.session_expiry_interval = Some(EXPIRY_S);
+        properties.session_expiry_interval = Some(SESSION_EXPIRY_S);
         let connect = Connect {
             keep_alive: KEEP_ALIVE_S,
-            client_id: knock.client.clone(),
+            client_id: options.client_id.clone(),
             clean_start: false,
             properties: Some(properties),
         };
-        let will = knock.will.as_ref().map(|will| {
+        let will = options.will.as_ref().map(|will| {
             let payload = payload::encode(&will.id);
             LastWill::new(
                 will.topic.as_str(),
                 payload,
-                qos(will.qos),
+                to_qos(will.qos),
                 will.retain,
                 None,
             )
         });
-        self.say(&Packet::Connect(connect, will, None))?;
+        self.write_packet(&Packet::Connect(connect, will, None))?;
         self.flush().await?;
-        let answer = self.next().await?;
-        let Packet::ConnAck(answer) = answer else {
-            return Err(io::Error::other(format!("{answer:?} instead of CONNACK")));
+        let packet = self.read_packet().await?;
+        let Packet::ConnAck(connack) = packet else {
+            return Err(io::Error::other(format!(
+                "expected CONNACK, received {packet:?}"
+            )));
         };
-        if answer.code != ConnectReturnCode::Success {
-            return Err(io::Error::other(format!("refused: {:?}", answer.code)));
+        if connack.code != ConnectReturnCode::Success {
+            return Err(io::Error::other(format!("refused: {:?}", connack.code)));
         }
-        self.entering.enter(answer.session_present);
-        self.resume(answer.session_present)?;
+        self.reporter.connected(connack.session_present);
+        self.resume(connack.session_present)?;
         self.flush().await
     }
 
-    /// Sends again what is open, in its order; or gives it up with the session.
+    /// Retransmits in-flight packets in their original order. If the node has no session, discards
+    /// them and records the unacknowledged publishes as indeterminate.
     fn resume(&mut self, session_present: bool) -> io::Result<()> {
-        let memory = Arc::clone(&self.memory);
-        let mut memory = locked(&memory);
-        let recorder = locked(&self.entering.ledger).recorder.clone();
+        let session = Arc::clone(&self.session);
+        let mut session = lock(&session);
+        let recorder = lock(&self.reporter.tracker).recorder.clone();
         if !session_present {
-            let memory = std::mem::take(&mut *memory);
-            for open in memory.unanswered.values().filter(|open| !open.is_taken) {
-                recorder.info(open.operation, "the session is gone");
+            let session = std::mem::take(&mut *session);
+            for pending in session
+                .in_flight
+                .values()
+                .filter(|pending| !pending.has_pubrec)
+            {
+                recorder.info(pending.operation, "the session was lost");
             }
             return Ok(());
         }
-        let connection = locked(&self.entering.ledger).connection();
-        let mut open: Vec<(&u16, &mut Unanswered)> = memory.unanswered.iter_mut().collect();
-        open.sort_by_key(|(_, open)| open.number);
-        for (id, open) in open {
-            if open.is_taken {
-                self.say(&Packet::PubRel(PubRel::new(*id, None)))?;
+        let connection = lock(&self.reporter.tracker).connection_id();
+        let mut publishes: Vec<(&u16, &mut InFlightPublish)> =
+            session.in_flight.iter_mut().collect();
+        publishes.sort_by_key(|(_, pending)| pending.sequence);
+        for (packet_id, pending) in publishes {
+            if pending.has_pubrec {
+                self.write_packet(&Packet::PubRel(PubRel::new(*packet_id, None)))?;
                 continue;
             }
-            recorder.note(Event::Again {
-                operation: open.operation,
+            recorder.record(Event::Retransmitted {
+                operation: pending.operation,
                 connection,
             });
-            open.publish.dup = true;
-            self.say(&Packet::Publish(open.publish.clone()))?;
+            pending.publish.dup = true;
+            self.write_packet(&Packet::Publish(pending.publish.clone()))?;
         }
         Ok(())
     }
 
-    async fn go_on(&mut self, mut asked: mpsc::Receiver<Request>) -> io::Result<()> {
-        let mut ping = interval_at(Instant::now() + PING, PING);
+    async fn run(&mut self, mut request_rx: mpsc::Receiver<Request>) -> io::Result<()> {
+        let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
-            while let Some(packet) = self.parse()? {
-                self.hear(packet)?;
+            while let Some(packet) = self.decode_packet()? {
+                self.handle_packet(packet)?;
             }
             self.flush().await?;
             tokio::select! {
@@ -227,173 +246,178 @@ impl Talk {
                     if read? == 0 {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
-                    self.heard = Instant::now();
+                    self.last_received = Instant::now();
                 }
-                request = asked.recv() => match request {
+                request = request_rx.recv() => match request {
                     None => return Ok(()),
-                    Some(Request::Part) => {
-                        let goodbye = Disconnect::new(DisconnectReasonCode::NormalDisconnection);
-                        self.say(&Packet::Disconnect(goodbye))?;
+                    Some(Request::Disconnect) => {
+                        let disconnect = Disconnect::new(DisconnectReasonCode::NormalDisconnection);
+                        self.write_packet(&Packet::Disconnect(disconnect))?;
                         self.flush().await?;
                         return self.stream.shutdown().await;
                     }
-                    Some(request) => self.ask(request)?,
+                    Some(request) => self.send_request(request)?,
                 },
                 _ = ping.tick() => {
-                    if self.heard.elapsed() > SILENCE {
-                        return Err(io::Error::other("the node is silent"));
+                    if self.last_received.elapsed() > IDLE_TIMEOUT {
+                        return Err(io::Error::other("timed out waiting for data from the node"));
                     }
-                    self.say(&Packet::PingReq(PingReq))?;
+                    self.write_packet(&Packet::PingReq(PingReq))?;
                 }
             }
         }
     }
 
-    fn ask(&mut self, request: Request) -> io::Result<()> {
-        let memory = Arc::clone(&self.memory);
-        let mut memory = locked(&memory);
-        let id = memory.next_id();
+    fn send_request(&mut self, request: Request) -> io::Result<()> {
+        let session = Arc::clone(&self.session);
+        let mut session = lock(&session);
+        let packet_id = session.next_packet_id();
         let packet = match request {
             Request::Publish { operation, message } => {
                 let payload = payload::encode(&message.id);
-                let mut publish = Publish::new(&message.topic, qos(message.qos), payload, None);
+                let mut publish = Publish::new(&message.topic, to_qos(message.qos), payload, None);
                 publish.retain = message.retain;
                 if message.qos > 0 {
-                    publish.pkid = id;
-                    let open = Unanswered {
+                    publish.pkid = packet_id;
+                    let pending = InFlightPublish {
                         operation,
                         publish: publish.clone(),
-                        is_taken: false,
-                        number: operation,
+                        has_pubrec: false,
+                        sequence: operation,
                     };
-                    memory.unanswered.insert(id, open);
+                    session.in_flight.insert(packet_id, pending);
                 }
                 Packet::Publish(publish)
             }
             Request::Subscribe { filter, qos: level } => {
-                let mut subscribe = Subscribe::new(Filter::new(filter, qos(level)), None);
-                subscribe.pkid = id;
+                let mut subscribe = Subscribe::new(Filter::new(filter, to_qos(level)), None);
+                subscribe.pkid = packet_id;
                 Packet::Subscribe(subscribe)
             }
             Request::Unsubscribe { filter } => {
                 let mut unsubscribe = Unsubscribe::new(filter, None);
-                unsubscribe.pkid = id;
+                unsubscribe.pkid = packet_id;
                 Packet::Unsubscribe(unsubscribe)
             }
-            Request::Part => return Ok(()),
+            Request::Disconnect => return Ok(()),
         };
-        self.say(&packet)?;
-        let mut ledger = locked(&self.entering.ledger);
+        self.write_packet(&packet)?;
+        let mut tracker = lock(&self.reporter.tracker);
         match packet {
-            // It outlives the connection, so it is remembered here.
-            Packet::Publish(publish) if publish.qos != QoS::AtMostOnce => ledger.hand_on(),
-            _ => ledger.sent(id),
+            // QoS 1 and 2 publishes outlive the connection, so the session state tracks them
+            // instead.
+            Packet::Publish(publish) if publish.qos != QoS::AtMostOnce => tracker.untrack_oldest(),
+            _ => tracker.mark_sent(packet_id),
         }
         Ok(())
     }
 
-    fn hear(&mut self, packet: Packet) -> io::Result<()> {
-        let memory = Arc::clone(&self.memory);
-        let mut memory = locked(&memory);
+    fn handle_packet(&mut self, packet: Packet) -> io::Result<()> {
+        let session = Arc::clone(&self.session);
+        let mut session = lock(&session);
         match &packet {
             Packet::Publish(publish) => {
-                let id = publish.pkid;
+                let packet_id = publish.pkid;
                 let is_new = match publish.qos {
                     QoS::AtMostOnce => true,
                     QoS::AtLeastOnce => {
-                        self.say(&Packet::PubAck(PubAck::new(id, None)))?;
+                        self.write_packet(&Packet::PubAck(PubAck::new(packet_id, None)))?;
                         true
                     }
                     QoS::ExactlyOnce => {
-                        self.say(&Packet::PubRec(PubRec::new(id, None)))?;
-                        // Another session may have taken the place of the one that is remembered.
-                        locked(&memory.received).insert(id) || !publish.dup
+                        self.write_packet(&Packet::PubRec(PubRec::new(packet_id, None)))?;
+                        // Without DUP, a known packet ID is a new message: the node may have
+                        // started a new session that reuses the ID.
+                        lock(&session.awaiting_rel).insert(packet_id) || !publish.dup
                     }
                 };
                 if !is_new {
                     return Ok(());
                 }
             }
-            Packet::PubRel(release) => {
-                locked(&memory.received).remove(&release.pkid);
-                return self.say(&Packet::PubComp(PubComp::new(release.pkid, None)));
+            Packet::PubRel(pubrel) => {
+                lock(&session.awaiting_rel).remove(&pubrel.pkid);
+                return self.write_packet(&Packet::PubComp(PubComp::new(pubrel.pkid, None)));
             }
-            Packet::PubAck(answer) => {
-                let open = memory.unanswered.remove(&answer.pkid);
-                let is_taken = matches!(
-                    answer.reason,
+            Packet::PubAck(ack) => {
+                let pending = session.in_flight.remove(&ack.pkid);
+                let is_accepted = matches!(
+                    ack.reason,
                     PubAckReason::Success | PubAckReason::NoMatchingSubscribers
                 );
-                return self.answered(open, is_taken, &packet);
+                return self.record_ack(pending, is_accepted, &packet);
             }
-            Packet::PubRec(answer) => {
-                let is_taken = matches!(
-                    answer.reason,
+            Packet::PubRec(ack) => {
+                let is_accepted = matches!(
+                    ack.reason,
                     PubRecReason::Success | PubRecReason::NoMatchingSubscribers
                 );
-                let id = answer.pkid;
-                if !is_taken {
-                    let open = memory.unanswered.remove(&id);
-                    return self.answered(open, false, &packet);
+                let packet_id = ack.pkid;
+                if !is_accepted {
+                    let pending = session.in_flight.remove(&packet_id);
+                    return self.record_ack(pending, false, &packet);
                 }
-                self.say(&Packet::PubRel(PubRel::new(id, None)))?;
-                let Some(open) = memory.unanswered.get_mut(&id) else {
+                self.write_packet(&Packet::PubRel(PubRel::new(packet_id, None)))?;
+                let Some(pending) = session.in_flight.get_mut(&packet_id) else {
                     return Ok(());
                 };
-                let was_taken = std::mem::replace(&mut open.is_taken, true);
-                let operation = open.operation;
-                let ledger = locked(&self.entering.ledger);
-                if !was_taken {
-                    ledger.recorder.ok(operation, Response::Done);
+                let had_pubrec = std::mem::replace(&mut pending.has_pubrec, true);
+                let operation = pending.operation;
+                let tracker = lock(&self.reporter.tracker);
+                if !had_pubrec {
+                    tracker.recorder.ok(operation, Response::Done);
                 }
                 return Ok(());
             }
-            Packet::PubComp(answer) => {
-                memory.unanswered.remove(&answer.pkid);
+            Packet::PubComp(ack) => {
+                session.in_flight.remove(&ack.pkid);
                 return Ok(());
             }
-            Packet::Disconnect(goodbye) => {
-                let why = format!("told to go: {:?}", goodbye.reason_code);
-                return Err(io::Error::other(why));
+            Packet::Disconnect(disconnect) => {
+                let reason = format!("disconnected by the node: {:?}", disconnect.reason_code);
+                return Err(io::Error::other(reason));
             }
             _ => {}
         }
-        drop(memory);
-        let wanted = locked(&self.entering.ledger).hear(&packet);
-        if let Some(filter) = wanted {
-            locked(&self.entering.ledger).ask_first(Asked::Forget);
-            self.ask(Request::Unsubscribe { filter })?;
+        drop(session);
+        let finished_read = lock(&self.reporter.tracker).handle_packet(&packet);
+        if let Some(filter) = finished_read {
+            lock(&self.reporter.tracker).enqueue_front(PendingRequest::ReadCleanup);
+            self.send_request(Request::Unsubscribe { filter })?;
         }
         Ok(())
     }
 
-    fn answered(
+    fn record_ack(
         &self,
-        open: Option<Unanswered>,
-        is_taken: bool,
+        pending: Option<InFlightPublish>,
+        is_accepted: bool,
         packet: &Packet,
     ) -> io::Result<()> {
-        let ledger = locked(&self.entering.ledger);
-        match open {
-            Some(open) if is_taken => ledger.recorder.ok(open.operation, Response::Done),
-            Some(open) => ledger.recorder.info(open.operation, format!("{packet:?}")),
+        let tracker = lock(&self.reporter.tracker);
+        match pending {
+            Some(pending) if is_accepted => tracker.recorder.ok(pending.operation, Response::Done),
+            Some(pending) => tracker
+                .recorder
+                .info(pending.operation, format!("{packet:?}")),
             None => {}
         }
         Ok(())
     }
 
-    fn say(&mut self, packet: &Packet) -> io::Result<()> {
-        let written = packet.write(&mut self.output, None);
-        written.map(|_| ()).map_err(io::Error::other)
+    /// Encodes `packet` into the output buffer; `flush` sends it.
+    fn write_packet(&mut self, packet: &Packet) -> io::Result<()> {
+        let result = packet.write(&mut self.output, None);
+        result.map(|_| ()).map_err(io::Error::other)
     }
 
     async fn flush(&mut self) -> io::Result<()> {
         self.stream.write_all_buf(&mut self.output).await
     }
 
-    async fn next(&mut self) -> io::Result<Packet> {
+    async fn read_packet(&mut self) -> io::Result<Packet> {
         loop {
-            if let Some(packet) = self.parse()? {
+            if let Some(packet) = self.decode_packet()? {
                 return Ok(packet);
             }
             if self.stream.read_buf(&mut self.input).await? == 0 {
@@ -402,7 +426,7 @@ impl Talk {
         }
     }
 
-    fn parse(&mut self) -> io::Result<Option<Packet>> {
+    fn decode_packet(&mut self) -> io::Result<Option<Packet>> {
         match Packet::read(&mut self.input, None) {
             Ok(packet) => Ok(Some(packet)),
             Err(CodecError::InsufficientBytes(_)) => Ok(None),

@@ -1,13 +1,14 @@
-//! Where everything is. Each node has an address of its own, so that ports need not be looked for.
+//! Assigns names and addresses to the nodes of the test cluster, which are identified by index.
+//! Each node has its own IP address, so fixed ports never collide.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
-const TRANSPORT: u16 = 14_370;
-const ADMIN: u16 = 18_083;
-const MQTT: u16 = 11_883;
-/// The first of the ways to other nodes.
-const WAYS: u16 = 15_000;
+const TRANSPORT_PORT: u16 = 14_370;
+const ADMIN_PORT: u16 = 18_083;
+const MQTT_PORT: u16 = 11_883;
+/// A node reaches the node with index `i` through a relay on this port plus `i`.
+const RELAY_BASE_PORT: u16 = 15_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -17,40 +18,46 @@ pub(crate) enum Role {
 
 #[derive(Debug)]
 pub(crate) struct Layout {
-    pub(super) ground: Ground,
+    pub(super) network_mode: NetworkMode,
     pub(super) roles: Vec<Role>,
 }
 
-/// What the network is made of.
+/// How the nodes are connected.
 #[derive(Debug)]
-pub(super) enum Ground {
-    /// Node 1 is at 127.77.RUN.1, and the way from it to node 2 begins at port 15001 there.
+pub(super) enum NetworkMode {
+    /// UDP relays on the loopback interface. The first node is at `127.77.SUBNET.1` and reaches the
+    /// second through port 15001 of that address.
     Loopback {
-        run: u8,
-        /// Held, so that no other run takes the same part of the network.
-        _claim: UdpSocket,
+        subnet: u8,
+        /// Bound for the whole run, so that no concurrent run picks the same subnet.
+        _reservation: UdpSocket,
     },
-    /// Node 1 is at 10.77.1.2.
+    /// A network namespace for each node. The first node is at `10.77.1.2`.
     Namespaces,
 }
 
-impl Ground {
-    /// A part of the loopback network that nobody uses.
+impl NetworkMode {
+    /// Reserves a loopback subnet that no other run is using.
     pub(super) fn loopback() -> io::Result<Self> {
-        let mut taken = io::Error::from(io::ErrorKind::AddrInUse);
-        for run in 0..=u8::MAX {
-            match UdpSocket::bind((Ipv4Addr::new(127, 77, run, u8::MAX), TRANSPORT)) {
-                Ok(claim) => return Ok(Self::Loopback { run, _claim: claim }),
-                Err(error) => taken = error,
+        let mut last_error = io::Error::from(io::ErrorKind::AddrInUse);
+        for subnet in 0..=u8::MAX {
+            match UdpSocket::bind((Ipv4Addr::new(127, 77, subnet, u8::MAX), TRANSPORT_PORT)) {
+                Ok(socket) => {
+                    return Ok(Self::Loopback {
+                        subnet,
+                        _reservation: socket,
+                    });
+                }
+                Err(error) => last_error = error,
             }
         }
-        Err(taken)
+        Err(last_error)
     }
 }
 
 impl Layout {
-    /// Those after `replicants` are there to join later: a core.
-    pub(super) fn new(ground: Ground, cores: u32, replicants: u32, spares: u32) -> Self {
+    /// Orders the nodes as cores, replicants, then spares (cores that may join later).
+    pub(super) fn new(network_mode: NetworkMode, cores: u32, replicants: u32, spares: u32) -> Self {
         let roles = [
             (Role::Core, cores),
             (Role::Replicant, replicants),
@@ -59,66 +66,69 @@ impl Layout {
         let roles = roles.into_iter();
         let roles = roles.flat_map(|(role, count)| (0..count).map(move |_| role));
         Self {
-            ground,
+            network_mode,
             roles: roles.collect(),
         }
     }
 
-    pub(super) const fn size(&self) -> usize {
+    pub(super) const fn node_count(&self) -> usize {
         self.roles.len()
     }
 
-    /// `core1`, `rep1`, and so on.
+    /// The node's short name: `core1`, `rep1` and so on.
     pub(super) fn name(&self, node: usize) -> String {
         let role = self.roles[node];
-        let number = self.roles[..=node].iter().filter(|it| **it == role).count();
+        let number = self.roles[..=node]
+            .iter()
+            .filter(|other| **other == role)
+            .count();
         match role {
             Role::Core => format!("core{number}"),
             Role::Replicant => format!("rep{number}"),
         }
     }
 
-    pub(super) const fn host(&self, node: usize) -> Ipv4Addr {
+    pub(super) const fn ip(&self, node: usize) -> Ipv4Addr {
         let number = node as u8 + 1;
-        match self.ground {
-            Ground::Loopback { run, .. } => Ipv4Addr::new(127, 77, run, number),
-            Ground::Namespaces => Ipv4Addr::new(10, 77, number, 2),
+        match self.network_mode {
+            NetworkMode::Loopback { subnet, .. } => Ipv4Addr::new(127, 77, subnet, number),
+            NetworkMode::Namespaces => Ipv4Addr::new(10, 77, number, 2),
         }
     }
 
-    /// Our end of a node's line, where it has one.
-    pub(super) const fn router(&self, node: usize) -> Ipv4Addr {
+    /// The harness's end of the node's veth pair. Used only with namespaces.
+    pub(super) const fn gateway_ip(&self, node: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, node as u8 + 1, 1)
     }
 
-    pub(super) fn transport(&self, node: usize) -> SocketAddr {
-        (self.host(node), TRANSPORT).into()
+    pub(super) fn transport_address(&self, node: usize) -> SocketAddr {
+        (self.ip(node), TRANSPORT_PORT).into()
     }
 
-    /// Nobody but the machine itself may use it.
-    pub(super) fn admin(&self, node: usize) -> SocketAddr {
-        let host = match self.ground {
-            Ground::Loopback { .. } => self.host(node),
-            Ground::Namespaces => Ipv4Addr::LOCALHOST,
+    /// The admin API's address, which is always on a loopback interface.
+    pub(super) fn admin_address(&self, node: usize) -> SocketAddr {
+        let ip = match self.network_mode {
+            NetworkMode::Loopback { .. } => self.ip(node),
+            NetworkMode::Namespaces => Ipv4Addr::LOCALHOST,
         };
-        (host, ADMIN).into()
+        (ip, ADMIN_PORT).into()
     }
 
-    pub(super) fn mqtt(&self, node: usize) -> SocketAddr {
-        (self.host(node), MQTT).into()
+    pub(super) fn mqtt_address(&self, node: usize) -> SocketAddr {
+        (self.ip(node), MQTT_PORT).into()
     }
 
-    /// Where one node reaches another.
-    pub(super) fn way(&self, from: usize, to: usize) -> SocketAddr {
-        match self.ground {
-            Ground::Loopback { .. } => (self.host(from), WAYS + to as u16).into(),
-            Ground::Namespaces => self.transport(to),
+    /// The address at which node `from` reaches node `to`.
+    pub(super) fn dial_address(&self, from: usize, to: usize) -> SocketAddr {
+        match self.network_mode {
+            NetworkMode::Loopback { .. } => (self.ip(from), RELAY_BASE_PORT + to as u16).into(),
+            NetworkMode::Namespaces => self.transport_address(to),
         }
     }
 
-    /// The namespace that a node is to run in.
+    /// The path of the node's network namespace, if it has one.
     pub(super) fn namespace(&self, node: usize) -> Option<String> {
-        let is_apart = matches!(self.ground, Ground::Namespaces);
-        is_apart.then(|| format!("/run/netns/{}", self.name(node)))
+        let has_namespace = matches!(self.network_mode, NetworkMode::Namespaces);
+        has_namespace.then(|| format!("/run/netns/{}", self.name(node)))
     }
 }

@@ -1,68 +1,72 @@
-//! What a node runs on: a disk and a clock of its own, where something is to happen to them.
+//! The disk and clock of one node, with optional fault injection.
+//!
+//! Clock skew and disk errors come from shim libraries loaded with `LD_PRELOAD`. Power loss needs a
+//! loop device.
 
 use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use quorate_faults::{FaultyDisk, LoopDisk, WrongClock, preload};
+use quorate_faults::{FaultyDisk, LoopDisk, SkewedClock, preload};
 
 pub(crate) struct Machine {
-    /// For what the shims need.
-    dir: PathBuf,
-    data: PathBuf,
-    clock: Option<WrongClock>,
+    /// Holds the shims' files and the loop device's image.
+    scratch_dir: PathBuf,
+    data_dir: PathBuf,
+    clock: Option<SkewedClock>,
     disk: Option<FaultyDisk>,
-    /// One that can lose its power.
-    device: Option<LoopDisk>,
-    /// What its disk does now keeps the node from running.
-    pub(crate) has_bad_disk: bool,
-    /// Or has kept it from running since it was started.
-    pub(super) is_damaged: bool,
+    /// Backs the data directory when power loss can be simulated.
+    loop_disk: Option<LoopDisk>,
+    /// Whether a disk fault that can make the node exit is active.
+    pub(crate) is_disk_failing: bool,
+    /// Whether such a fault has been active since the node last started. If so, an exit is not a
+    /// crash.
+    pub(super) had_disk_failure: bool,
 }
 
 impl Machine {
-    pub(super) const fn new(dir: PathBuf, data: PathBuf) -> Self {
+    pub(super) const fn new(scratch_dir: PathBuf, data_dir: PathBuf) -> Self {
         Self {
-            dir,
-            data,
+            scratch_dir,
+            data_dir,
             clock: None,
             disk: None,
-            device: None,
-            has_bad_disk: false,
-            is_damaged: false,
+            loop_disk: None,
+            is_disk_failing: false,
+            had_disk_failure: false,
         }
     }
 
-    pub(super) fn data(&self) -> PathBuf {
-        match &self.device {
-            Some(device) => device.mount_point().join("data"),
-            None => self.data.clone(),
+    pub(super) fn data_dir(&self) -> PathBuf {
+        match &self.loop_disk {
+            Some(loop_disk) => loop_disk.mount_point().join("data"),
+            None => self.data_dir.clone(),
         }
     }
 
-    pub(super) fn give_clock(&mut self) -> anyhow::Result<()> {
-        fs::create_dir_all(&self.dir)?;
-        let clock = WrongClock::new(&self.dir);
-        self.clock = Some(clock.context("a clock can't be made")?);
+    pub(super) fn install_clock_shim(&mut self) -> anyhow::Result<()> {
+        fs::create_dir_all(&self.scratch_dir)?;
+        let clock = SkewedClock::new(&self.scratch_dir);
+        self.clock = Some(clock.context("cannot set up the clock shim")?);
         Ok(())
     }
 
-    pub(super) fn give_disk(&mut self) -> anyhow::Result<()> {
-        fs::create_dir_all(&self.dir)?;
-        let disk = FaultyDisk::new(&self.dir);
-        self.disk = Some(disk.context("a disk can't be made")?);
+    pub(super) fn install_disk_shim(&mut self) -> anyhow::Result<()> {
+        fs::create_dir_all(&self.scratch_dir)?;
+        let disk = FaultyDisk::new(&self.scratch_dir);
+        self.disk = Some(disk.context("cannot set up the disk shim")?);
         Ok(())
     }
 
-    pub(super) fn give_power(&mut self) -> anyhow::Result<()> {
-        fs::create_dir_all(&self.dir)?;
-        let disk = LoopDisk::new_in(&self.dir);
-        self.device = Some(disk.context("a disk can't be mounted")?);
+    pub(super) fn mount_loop_disk(&mut self) -> anyhow::Result<()> {
+        fs::create_dir_all(&self.scratch_dir)?;
+        let disk = LoopDisk::new_in(&self.scratch_dir);
+        self.loop_disk = Some(disk.context("cannot mount a loop device")?);
         Ok(())
     }
 
-    /// For a process that is to have the clock and the disk.
+    /// Environment variables that load the installed shims into the node process.
     pub(super) fn environment(&self) -> Vec<(&'static str, OsString)> {
         let mut variables = Vec::new();
         let mut libraries = Vec::new();
@@ -72,8 +76,8 @@ impl Machine {
             libraries.push(clock.library());
         }
         if let Some(disk) = &self.disk {
-            let below = self.data();
-            let pairs = disk.environment(&below);
+            let data_dir = self.data_dir();
+            let pairs = disk.environment(&data_dir);
             variables.extend(pairs.map(|(name, value)| (name, value.into())));
             libraries.push(disk.library());
         }
@@ -83,54 +87,56 @@ impl Machine {
         variables
     }
 
-    pub(crate) fn set_clock(&self, offset_ms: i64) -> anyhow::Result<()> {
-        let clock = self.clock.as_ref().context("it has no clock of its own")?;
-        Ok(clock.set(offset_ms)?)
+    pub(crate) fn set_clock_offset(&self, offset_ms: i64) -> anyhow::Result<()> {
+        let clock = self.clock.as_ref().context("the node has no clock shim")?;
+        Ok(clock.set_offset(offset_ms)?)
     }
 
-    /// In the words of the shim.
-    pub(crate) fn set_disk(&mut self, fault: &str, is_bad: bool) -> anyhow::Result<()> {
-        self.has_bad_disk = is_bad;
-        self.is_damaged |= is_bad;
-        let disk = self.disk.as_ref().context("it has no disk of its own")?;
-        Ok(disk.set(fault)?)
+    /// Sets the disk fault in the shim's syntax, such as `eio`, `slow 50` or `none`. `is_fatal`
+    /// says whether the fault can make the node exit.
+    pub(crate) fn set_disk_fault(&mut self, fault: &str, is_fatal: bool) -> anyhow::Result<()> {
+        self.is_disk_failing = is_fatal;
+        self.had_disk_failure |= is_fatal;
+        let disk = self.disk.as_ref().context("the node has no disk shim")?;
+        Ok(disk.set_fault(fault)?)
     }
 
-    /// For real, where the disk is one of its own.
-    pub(crate) fn set_full(&mut self, is_full: bool) -> anyhow::Result<()> {
-        self.has_bad_disk = is_full;
-        self.is_damaged |= is_full;
-        match (&self.device, is_full) {
-            (Some(device), true) => Ok(device.fill()?),
-            (Some(device), false) => Ok(device.empty()?),
-            (None, true) => self.set_disk("enospc", true),
-            (None, false) => self.set_disk("none", false),
+    /// Fills or frees the loop device if there is one; otherwise simulates `ENOSPC` with the shim.
+    pub(crate) fn set_disk_full(&mut self, is_full: bool) -> anyhow::Result<()> {
+        self.is_disk_failing = is_full;
+        self.had_disk_failure |= is_full;
+        match (&self.loop_disk, is_full) {
+            (Some(loop_disk), true) => Ok(loop_disk.fill()?),
+            (Some(loop_disk), false) => Ok(loop_disk.free_space()?),
+            (None, true) => self.set_disk_fault("enospc", true),
+            (None, false) => self.set_disk_fault("none", false),
         }
     }
 
-    pub(crate) fn disk_strikes(&self) -> u64 {
-        self.disk.as_ref().map_or(0, FaultyDisk::strikes)
+    pub(crate) fn injected_disk_faults(&self) -> u64 {
+        self.disk.as_ref().map_or(0, FaultyDisk::injected_count)
     }
 
-    /// Before the node is killed: nothing that it writes now reaches the disk.
-    pub(crate) fn pull_the_plug(&self) -> anyhow::Result<()> {
-        let device = self
-            .device
+    /// Stops all further writes from reaching the disk. Call this before killing the node.
+    pub(crate) fn cut_power(&self) -> anyhow::Result<()> {
+        let loop_disk = self
+            .loop_disk
             .as_ref()
-            .context("its disk can't lose its power")?;
-        Ok(device.pull_the_plug()?)
+            .context("the node has no loop device")?;
+        Ok(loop_disk.cut_power()?)
     }
 
     pub(crate) fn restore_power(&mut self) -> anyhow::Result<()> {
-        let device = self
-            .device
+        let loop_disk = self
+            .loop_disk
             .as_mut()
-            .context("its disk can't lose its power")?;
-        Ok(device.restart()?)
+            .context("the node has no loop device")?;
+        Ok(loop_disk.remount()?)
     }
 
     pub(crate) fn remove_data(&self) -> anyhow::Result<()> {
-        let data = self.data();
-        fs::remove_dir_all(&data).with_context(|| format!("can't remove {}", data.display()))
+        let data_dir = self.data_dir();
+        fs::remove_dir_all(&data_dir)
+            .with_context(|| format!("cannot remove {}", data_dir.display()))
     }
 }

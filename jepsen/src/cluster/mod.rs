@@ -1,11 +1,19 @@
-//! The nodes, each a process, and what the harness can do to them.
+//! The cluster under test: its node processes and the network between them. Nodes are identified by
+//! their index in `Cluster::nodes`.
+//!
+//! - `bootstrap`: starts the nodes and joins them into one cluster.
+//! - `layout`: node names and addresses.
+//! - `machine`: each node's fault-injecting disk and clock.
+//! - `network`: the fault-injecting network.
+//! - `node`: one node process.
+//! - `work_dir`: the temporary directory for node data.
 
-mod forming;
-mod home;
+mod bootstrap;
 mod layout;
 mod machine;
 mod network;
 mod node;
+mod work_dir;
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -16,14 +24,14 @@ use anyhow::Context;
 use futures::future::join_all;
 use quorate_admin::api::{ClusterStatus, NodeState};
 
-use self::home::Home;
 pub(crate) use self::layout::Role;
-use self::layout::{Ground, Layout};
-pub(crate) use self::network::{Counts, Network, Quality, Way};
+use self::layout::{Layout, NetworkMode};
+pub(crate) use self::network::{Link, LinkFaults, Network, PacketCounts};
 pub(crate) use self::node::Node;
+use self::work_dir::WorkDir;
 use crate::binary::Binary;
-use crate::client::Place;
-use crate::nemesis::{DiskTrouble, Kind};
+use crate::client::MqttEndpoint;
+use crate::nemesis::{DiskFault, FaultKind};
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::tier::Tier;
@@ -32,21 +40,21 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     layout: Layout,
-    /// Dropped after the nodes.
-    _home: Home,
+    /// Declared last, so that the directory is removed after the nodes have been dropped.
+    _work_dir: WorkDir,
 }
 
 impl Cluster {
-    /// `logs` is a directory for what the nodes say. Nothing runs yet.
+    /// Prepares the nodes and the network without starting any node. Node logs go to `log_dir`.
     pub(crate) async fn new(
         plan: &Plan,
         binary: &Binary,
-        logs: &Path,
+        log_dir: &Path,
         recorder: &Recorder,
     ) -> anyhow::Result<Self> {
-        let home = Home::new()?;
-        let secret = format!("jepsen {} {}", recorder.run(), std::process::id());
-        let cookie = home.path().join("cookie");
+        let work_dir = WorkDir::new()?;
+        let secret = format!("jepsen {} {}", recorder.run_id(), std::process::id());
+        let cookie = work_dir.path().join("cookie");
         let mut options = OpenOptions::new();
         let file = options
             .write(true)
@@ -54,115 +62,138 @@ impl Cluster {
             .mode(0o600)
             .open(&cookie);
         file.and_then(|mut file| writeln!(file, "{secret:-<32}"))?;
-        fs::create_dir_all(logs)?;
+        fs::create_dir_all(log_dir)?;
 
-        let ground = match plan.settings.tier {
-            Tier::Userns | Tier::Root => Ground::Namespaces,
-            Tier::Process | Tier::Auto => Ground::loopback().context("no addresses are free")?,
+        let network_mode = match plan.settings.tier {
+            Tier::Userns | Tier::Root => NetworkMode::Namespaces,
+            Tier::Process | Tier::Auto => {
+                NetworkMode::loopback().context("no free loopback subnet")?
+            }
         };
-        let spares = u32::from(plan.has(|kind| *kind == Kind::Grow));
+        let spares = u32::from(plan.has_fault(|kind| *kind == FaultKind::AddCore));
         let (cores, replicants) = (plan.settings.cores, plan.settings.replicants);
-        let layout = Layout::new(ground, cores, replicants, spares);
+        let layout = Layout::new(network_mode, cores, replicants, spares);
         let network = Network::start(&layout).await?;
         let mut nodes = Vec::new();
-        for at in 0..layout.size() {
-            let mut node = Node::new(at, binary, &layout, home.path(), logs, recorder);
-            node.is_member = at < (cores + replicants) as usize;
-            node.planted.clone_from(&plan.settings.plant);
-            equip(&mut node, plan)?;
+        for index in 0..layout.node_count() {
+            let mut node = Node::new(index, binary, &layout, work_dir.path(), log_dir, recorder);
+            node.is_member = index < (cores + replicants) as usize;
+            node.mutant.clone_from(&plan.settings.mutant);
+            install_fault_injectors(&mut node, plan)?;
             nodes.push(node);
         }
         Ok(Self {
             nodes,
             network,
             layout,
-            _home: home,
+            _work_dir: work_dir,
         })
     }
 
-    /// Where clients may go.
-    pub(crate) fn places(&self) -> Vec<Place> {
-        let serving = self.of_role(Role::Replicant).into_iter();
-        let places = serving.map(|at| Place {
-            node: self.nodes[at].name.clone(),
-            address: self.nodes[at].mqtt,
+    /// The MQTT listeners of the replicants.
+    pub(crate) fn mqtt_endpoints(&self) -> Vec<MqttEndpoint> {
+        let replicants = self.members_with_role(Role::Replicant).into_iter();
+        let endpoints = replicants.map(|index| MqttEndpoint {
+            node: self.nodes[index].name.clone(),
+            address: self.nodes[index].mqtt_address,
         });
-        places.collect()
+        endpoints.collect()
     }
 
     pub(crate) fn members(&self) -> Vec<usize> {
         let nodes = self.nodes.iter().enumerate();
         let members = nodes.filter(|(_, node)| node.is_member);
-        members.map(|(at, _)| at).collect()
+        members.map(|(index, _)| index).collect()
     }
 
-    pub(crate) fn of_role(&self, role: Role) -> Vec<usize> {
+    pub(crate) fn members_with_role(&self, role: Role) -> Vec<usize> {
         let mut members = self.members();
         members.retain(|member| self.nodes[*member].role == role);
         members
     }
 
-    /// The core that may join later. It is the last node.
-    pub(crate) const fn spare(&self) -> usize {
+    /// Index of the extra core that a membership fault can add. Valid only if the plan has such a
+    /// fault.
+    pub(crate) const fn spare_core(&self) -> usize {
         self.nodes.len() - 1
     }
 
-    async fn ask(&self, members: Vec<usize>) -> Vec<(&Node, Result<ClusterStatus, String>)> {
-        let asked = members.into_iter().map(|at| async move {
-            let status = self.nodes[at].status().await;
-            (&self.nodes[at], status.map_err(|error| error.to_string()))
+    async fn fetch_statuses(
+        &self,
+        members: Vec<usize>,
+    ) -> Vec<(&Node, Result<ClusterStatus, String>)> {
+        let requests = members.into_iter().map(|index| async move {
+            let status = self.nodes[index].status().await;
+            (
+                &self.nodes[index],
+                status.map_err(|error| error.to_string()),
+            )
         });
-        join_all(asked).await
+        join_all(requests).await
     }
 
-    /// What is missing until all nodes serve and know the same.
-    pub(crate) async fn unrest(&self) -> Option<String> {
+    /// Returns why the cluster has not converged, or `None` if all members are healthy and at the
+    /// same revision.
+    pub(crate) async fn convergence_problem(&self) -> Option<String> {
         let mut revision = None;
-        for (node, status) in self.ask(self.members()).await {
+        for (node, status) in self.fetch_statuses(self.members()).await {
             let status = match status {
                 Ok(status) => status,
-                Err(error) => return Some(format!("{} does not answer: {error}", node.name)),
+                Err(error) => return Some(format!("{} is not responding: {error}", node.name)),
             };
-            if let Some(unrest) = self.unrest_of(&status) {
-                return Some(format!("{} says: {unrest}", node.name));
+            if let Some(problem) = self.health_problem(&status) {
+                return Some(format!("{} reports: {problem}", node.name));
             }
-            let own = status.nodes.iter().find(|it| it.name == node.full_name);
-            let own = own.and_then(|own| own.revision);
-            if *revision.get_or_insert(own) != own {
-                return Some(format!("{} is at another revision: {own:?}", node.name));
+            let own_entry = status
+                .nodes
+                .iter()
+                .find(|entry| entry.name == node.full_name);
+            let own_revision = own_entry.and_then(|entry| entry.revision);
+            if *revision.get_or_insert(own_revision) != own_revision {
+                return Some(format!(
+                    "{} is at a different revision: {own_revision:?}",
+                    node.name
+                ));
             }
         }
         None
     }
 
-    fn unrest_of(&self, status: &ClusterStatus) -> Option<String> {
+    /// Returns the first problem that one node's `status` shows, if any.
+    fn health_problem(&self, status: &ClusterStatus) -> Option<String> {
         if status.stale || status.leader.is_none() {
-            return Some("there is no leader that a majority hears".to_owned());
+            return Some("no leader with a quorum".to_owned());
         }
-        self.members().into_iter().find_map(|at| {
-            let node = &self.nodes[at];
-            let known = status.nodes.iter().find(|it| it.name == node.full_name);
-            let state = known.map(|known| known.state);
-            let is_well = match node.role {
+        self.members().into_iter().find_map(|index| {
+            let node = &self.nodes[index];
+            let entry = status
+                .nodes
+                .iter()
+                .find(|entry| entry.name == node.full_name);
+            let state = entry.map(|entry| entry.state);
+            let is_healthy = match node.role {
                 Role::Core => matches!(state, Some(NodeState::Leader | NodeState::Follower)),
                 Role::Replicant => state == Some(NodeState::Ready),
             };
-            (!is_well).then(|| format!("{} is {state:?}", node.name))
+            (!is_healthy).then(|| format!("{} is {state:?}", node.name))
         })
     }
 
-    /// Who leads, as far as anybody knows, and since which term.
+    /// The index and term of the leader, according to the core that reports the highest term.
     pub(crate) async fn leader(&self) -> Option<(usize, u64)> {
-        let answers = self.ask(self.of_role(Role::Core)).await.into_iter();
-        let known = answers.filter_map(|(_, status)| status.ok());
-        let known = known.filter(|status| !status.stale && status.leader.is_some());
-        let latest = known.max_by_key(|status| status.term)?;
+        let responses = self
+            .fetch_statuses(self.members_with_role(Role::Core))
+            .await
+            .into_iter();
+        let statuses = responses.filter_map(|(_, status)| status.ok());
+        let statuses = statuses.filter(|status| !status.stale && status.leader.is_some());
+        let latest = statuses.max_by_key(|status| status.term)?;
         let name = latest.leader?;
-        let at = self.nodes.iter().position(|node| node.full_name == name)?;
-        Some((at, latest.term))
+        let index = self.nodes.iter().position(|node| node.full_name == name)?;
+        Some((index, latest.term))
     }
 
-    /// Replicants first: they say goodbye to the cores.
+    /// Stops all nodes. Replicants stop first because they notify the cores as they shut down.
     pub(crate) async fn stop(&mut self) {
         for role in [Role::Replicant, Role::Core] {
             let nodes = self.nodes.iter_mut().filter(|node| node.role == role);
@@ -171,21 +202,21 @@ impl Cluster {
     }
 }
 
-/// With the clock and the disk that the plan is going to need.
-fn equip(node: &mut Node, plan: &Plan) -> anyhow::Result<()> {
-    if plan.has(|kind| matches!(kind, Kind::Clock { .. })) {
-        node.machine.give_clock()?;
+/// Gives `node` the clock and disk fault injectors that the plan needs.
+fn install_fault_injectors(node: &mut Node, plan: &Plan) -> anyhow::Result<()> {
+    if plan.has_fault(|kind| matches!(kind, FaultKind::Clock { .. })) {
+        node.machine.install_clock_shim()?;
     }
-    let troubles = plan.faults.iter().filter_map(|fault| match &fault.kind {
-        Kind::Disk { trouble, .. } => Some(*trouble),
+    let disk_faults = plan.faults.iter().filter_map(|fault| match &fault.kind {
+        FaultKind::Disk { mode, .. } => Some(*mode),
         _ => None,
     });
-    let troubles: Vec<DiskTrouble> = troubles.collect();
-    if node.role == Role::Core && !troubles.is_empty() {
-        node.machine.give_disk()?;
+    let disk_faults: Vec<DiskFault> = disk_faults.collect();
+    if node.role == Role::Core && !disk_faults.is_empty() {
+        node.machine.install_disk_shim()?;
     }
-    if node.role == Role::Core && !troubles.is_empty() && plan.settings.tier == Tier::Root {
-        node.machine.give_power()?;
+    if node.role == Role::Core && !disk_faults.is_empty() && plan.settings.tier == Tier::Root {
+        node.machine.mount_loop_disk()?;
     }
     Ok(())
 }

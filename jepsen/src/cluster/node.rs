@@ -1,4 +1,5 @@
-//! One node: a `quorate node start` process.
+//! One node of the test cluster: configures, starts, signals and stops a `quorate node start`
+//! process, and records its starts and exits in the history.
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -23,28 +24,28 @@ use crate::binary::Binary;
 use crate::cli;
 use crate::recorder::Recorder;
 
-/// For a node that answers from memory, or not at all.
-const ANSWER: Duration = Duration::from_secs(2);
-/// What a node gets to stop in by itself.
-const STOP: Duration = Duration::from_secs(10);
+/// Can be short because a responsive node serves its status from memory.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node may take to shut down gracefully before it is killed.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Node {
-    /// `core1`, as in the history.
+    /// The short name used in the history, such as `core1`.
     pub(crate) name: String,
-    /// `core1@127.77.0.1`, as the cluster calls it.
+    /// The name used by the cluster, such as `core1@127.77.0.1`.
     pub(crate) full_name: String,
     pub(crate) role: Role,
-    pub(crate) mqtt: SocketAddr,
-    pub(crate) log: PathBuf,
-    /// What its log had before is about a cluster of its own.
-    pub(crate) log_begins: u64,
-    /// Of the cluster that is tested, and not just about to join it.
+    pub(crate) mqtt_address: SocketAddr,
+    pub(crate) log_path: PathBuf,
+    /// Length of the log when the node joined. Earlier lines describe its own single-node cluster.
+    pub(crate) log_start_offset: u64,
+    /// Whether the node belongs to the test cluster. False for a spare core that has not joined.
     pub(crate) is_member: bool,
     pub(crate) machine: Machine,
     namespace: Option<String>,
-    /// The bug that it has.
-    pub(super) planted: Option<String>,
-    /// Without the data directory.
+    /// The deliberately injected bug to enable, if any.
+    pub(super) mutant: Option<String>,
+    /// Command-line arguments, except for `--dir`.
     arguments: Vec<OsString>,
     recorder: Recorder,
     child: Option<Child>,
@@ -52,45 +53,48 @@ pub(crate) struct Node {
 
 impl Node {
     pub(super) fn new(
-        at: usize,
+        index: usize,
         binary: &Binary,
         layout: &Layout,
-        home: &Path,
-        logs: &Path,
+        work_dir: &Path,
+        log_dir: &Path,
         recorder: &Recorder,
     ) -> Self {
-        let name = layout.name(at);
-        let full = |node: usize| format!("{}@{}", layout.name(node), layout.host(node));
-        let role = layout.roles[at];
-        let dir = home.join(&name);
-        let cookie = home.join("cookie");
-        let mut sets = vec![
-            format!("node.name={}", full(at)),
+        let name = layout.name(index);
+        let full_name = |node: usize| format!("{}@{}", layout.name(node), layout.ip(node));
+        let role = layout.roles[index];
+        let dir = work_dir.join(&name);
+        let cookie = work_dir.join("cookie");
+        let mut settings = vec![
+            format!("node.name={}", full_name(index)),
             format!("node.cookie=file://{}", cookie.display()),
-            format!("transport.bind={}", layout.transport(at)),
-            format!("admin.bind={}", layout.admin(at)),
+            format!("transport.bind={}", layout.transport_address(index)),
+            format!("admin.bind={}", layout.admin_address(index)),
             "log.format=json".to_owned(),
             "log.level=info,quorate_views=trace".to_owned(),
-            // So that a SUBACK is a promise whatever fails, and not for a quarter of a second.
+            // With the default of 250 ms, a SUBACK during a fault would not guarantee that the
+            // subscription is visible on every node.
             "subscribe.visibility_wait=60s".to_owned(),
         ];
-        for other in (0..layout.size()).filter(|other| *other != at) {
-            let way = layout.way(at, other);
-            sets.push(format!("transport.dial.\"{}\"={way}", full(other)));
+        for other in (0..layout.node_count()).filter(|other| *other != index) {
+            let address = layout.dial_address(index, other);
+            settings.push(format!("transport.dial.\"{}\"={address}", full_name(other)));
         }
         match role {
-            Role::Core => sets.push("node.roles=core".to_owned()),
+            Role::Core => settings.push("node.roles=core".to_owned()),
             Role::Replicant => {
-                let cores = (0..layout.size()).filter(|node| layout.roles[*node] == Role::Core);
-                let seeds =
-                    cores.map(|core| format!("{}@{}", layout.name(core), layout.way(at, core)));
+                let cores =
+                    (0..layout.node_count()).filter(|node| layout.roles[*node] == Role::Core);
+                let seeds = cores.map(|core| {
+                    format!("{}@{}", layout.name(core), layout.dial_address(index, core))
+                });
                 let seeds: Vec<String> = seeds.collect();
-                sets.extend([
+                settings.extend([
                     "node.roles=replicant".to_owned(),
                     "cluster.discovery_strategy=static".to_owned(),
                     format!("cluster.static.seeds={}", seeds.join(",")),
-                    format!("listeners.tcp.default.bind={}", layout.mqtt(at)),
-                    // What waits for a client that is away is dropped when it is too much.
+                    format!("listeners.tcp.default.bind={}", layout.mqtt_address(index)),
+                    // Raise the queue limits so that messages for offline clients are not dropped.
                     "mqtt.max_queue_bytes=64MB".to_owned(),
                     "mqtt.max_queue_messages=1000000".to_owned(),
                 ]);
@@ -98,21 +102,21 @@ impl Node {
         }
         let mut arguments: Vec<OsString> = vec![cli::EXEC_NODE.into(), binary.pinned_path().into()];
         arguments.extend(["node", "start", "--until-stdin-closes"].map(OsString::from));
-        for set in sets {
-            arguments.extend(["--set".into(), set.into()]);
+        for setting in settings {
+            arguments.extend(["--set".into(), setting.into()]);
         }
-        let machine = Machine::new(home.join(format!("{name}-machine")), dir);
+        let machine = Machine::new(work_dir.join(format!("{name}-machine")), dir);
         Self {
-            log: logs.join(format!("{name}.log")),
-            full_name: full(at),
+            log_path: log_dir.join(format!("{name}.log")),
+            full_name: full_name(index),
             name,
             role,
-            mqtt: layout.mqtt(at),
-            log_begins: 0,
+            mqtt_address: layout.mqtt_address(index),
+            log_start_offset: 0,
             is_member: true,
             machine,
-            namespace: layout.namespace(at),
-            planted: None,
+            namespace: layout.namespace(index),
+            mutant: None,
             arguments,
             recorder: recorder.clone(),
             child: None,
@@ -120,10 +124,13 @@ impl Node {
     }
 
     pub(crate) fn start(&mut self) -> anyhow::Result<()> {
-        self.machine.is_damaged = self.machine.has_bad_disk;
-        let log = OpenOptions::new().create(true).append(true).open(&self.log);
-        let log = log.with_context(|| format!("can't write {}", self.log.display()))?;
-        // Its path may be that of another build by now.
+        self.machine.had_disk_failure = self.machine.is_disk_failing;
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&self.log_path);
+        let log = log.with_context(|| format!("cannot write {}", self.log_path.display()))?;
+        // Re-execute the running harness, even if a rebuild has replaced the file at its path.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("jepsen");
         for (name, _) in std::env::vars_os() {
@@ -131,29 +138,29 @@ impl Node {
                 command.env_remove(&name);
             }
         }
-        if let Some(mutant) = &self.planted {
+        if let Some(mutant) = &self.mutant {
             command.env("PLANT_QUORATE_MUTANT", mutant);
         }
         if let Some(namespace) = &self.namespace {
-            command.env(cli::NAMESPACE, namespace);
+            command.env(cli::NAMESPACE_ENV, namespace);
         }
         let child = command
             .args(&self.arguments)
             .arg("--dir")
-            .arg(self.machine.data())
+            .arg(self.machine.data_dir())
             .envs(self.machine.environment())
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // Ctrl-C is for us; the nodes are stopped by us, after it.
+            // A separate process group keeps Ctrl-C from reaching the node; the harness stops it.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .with_context(|| format!("{} can't be started", self.name))?;
+            .with_context(|| format!("cannot start {}", self.name))?;
         let pid = child.id().unwrap_or_default();
         self.child = Some(child);
         let node = self.name.clone();
-        self.recorder.note(Event::Up { node, pid });
+        self.recorder.record(Event::Up { node, pid });
         Ok(())
     }
 
@@ -165,105 +172,107 @@ impl Node {
         self.child.as_ref().and_then(Child::id)
     }
 
-    /// It is in the cluster from now on.
-    pub(crate) fn arrive(&mut self) {
+    /// Marks the node as a member of the test cluster from this point in its log.
+    pub(crate) fn mark_joined(&mut self) {
         self.is_member = true;
-        self.log_begins = std::fs::metadata(&self.log).map_or(0, |log| log.len());
+        self.log_start_offset = std::fs::metadata(&self.log_path).map_or(0, |log| log.len());
     }
 
-    pub(crate) fn client(&self) -> AdminClient {
-        AdminClient::unix(self.machine.data().join("admin.sock"))
+    pub(crate) fn admin_client(&self) -> AdminClient {
+        AdminClient::unix(self.machine.data_dir().join("admin.sock"))
     }
 
     pub(crate) async fn status(&self) -> Result<ClusterStatus, ClientError> {
-        let client = self.client();
-        let silent = ClientError::TimedOut {
+        let client = self.admin_client();
+        let timed_out = ClientError::TimedOut {
             target: client.address(),
-            after: ANSWER,
+            after: STATUS_TIMEOUT,
         };
-        if self.stands_still() {
-            return Err(silent);
+        if self.is_paused() {
+            return Err(timed_out);
         }
-        timeout(ANSWER, client.status())
+        timeout(STATUS_TIMEOUT, client.status())
             .await
-            .unwrap_or(Err(silent))
+            .unwrap_or(Err(timed_out))
     }
 
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let pid = self
             .pid()
             .and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
-        let pid = pid.with_context(|| format!("{} does not run", self.name))?;
+        let pid = pid.with_context(|| format!("{} is not running", self.name))?;
         Ok(kill_process(pid, signal)?)
     }
 
-    /// As a crash would have it.
+    /// Simulates a crash with SIGKILL.
     pub(crate) async fn kill(&mut self) -> anyhow::Result<()> {
         if let Some(mut child) = self.child.take() {
             child.kill().await?;
-            self.note_end(None);
+            self.record_exit(None);
         }
         Ok(())
     }
 
-    /// How it has ended, if it has, and nobody made it.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
-        let ended = self.child.as_mut()?.try_wait().ok()??;
+    /// If the process has exited on its own, records the exit and returns its status.
+    pub(crate) fn poll_exit(&mut self) -> Option<ExitStatus> {
+        let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
-        // It has to end when its disk fails.
-        let crash = (!self.machine.is_damaged).then(|| ended.to_string());
-        self.note_end(crash);
-        Some(ended)
+        // Exiting after a disk failure is correct behaviour, not a crash.
+        let crash_cause = (!self.machine.had_disk_failure).then(|| status.to_string());
+        self.record_exit(crash_cause);
+        Some(status)
     }
 
-    fn note_end(&self, crash: Option<String>) {
+    fn record_exit(&self, crash_cause: Option<String>) {
         let node = self.name.clone();
-        self.recorder.note(match crash {
-            Some(how) => Event::Crashed { node, how },
+        self.recorder.record(match crash_cause {
+            Some(cause) => Event::Crashed { node, cause },
             None => Event::Down { node },
         });
     }
 
+    /// Shuts the node down with SIGTERM, resuming it first if it is paused. An unclean or slow
+    /// shutdown is recorded as a crash.
     pub(crate) async fn stop(&mut self) {
-        let is_asked = self
+        let signal_result = self
             .signal(Signal::CONT)
             .and_then(|()| self.signal(Signal::TERM));
         let Some(child) = &mut self.child else {
             return;
         };
-        let crash = match timeout(STOP, child.wait()).await {
-            Ok(Ok(status)) if is_asked.is_ok() && status.success() => None,
-            Ok(Ok(status)) => Some(format!("{status}, when it was told to stop")),
+        let crash_cause = match timeout(SHUTDOWN_TIMEOUT, child.wait()).await {
+            Ok(Ok(status)) if signal_result.is_ok() && status.success() => None,
+            Ok(Ok(status)) => Some(format!("{status} during graceful shutdown")),
             Ok(Err(_)) | Err(_) => {
-                // It ends here in any case: whoever drops a child kills it.
+                // Ignore errors: dropping the child kills it anyway.
                 let _ = child.kill().await;
-                Some(format!("it did not stop in {STOP:?}"))
+                Some(format!("did not shut down within {SHUTDOWN_TIMEOUT:?}"))
             }
         };
         self.child = None;
-        self.note_end(crash.filter(|_| !self.machine.is_damaged));
+        self.record_exit(crash_cause.filter(|_| !self.machine.had_disk_failure));
     }
 
-    /// By how many seconds its clock is ahead of ours, as its log shows.
-    pub(crate) fn clock_is_ahead_by(&self) -> Option<i64> {
-        let log = std::fs::read_to_string(&self.log).ok()?;
-        let last = log.lines().rfind(|line| line.ends_with('}'))?;
-        let line: serde_json::Value = serde_json::from_str(last).ok()?;
+    /// How far the node's clock is ahead of the harness's, judging by its latest log timestamp.
+    pub(crate) fn clock_offset_secs(&self) -> Option<i64> {
+        let log = std::fs::read_to_string(&self.log_path).ok()?;
+        let last_line = log.lines().rfind(|line| line.ends_with('}'))?;
+        let line: serde_json::Value = serde_json::from_str(last_line).ok()?;
         let time = OffsetDateTime::parse(line["timestamp"].as_str()?, &Rfc3339).ok()?;
         Some((time - OffsetDateTime::now_utc()).whole_seconds())
     }
 
-    /// By the last that its log says of the disk.
-    pub(crate) fn finds_its_disk_full(&self) -> bool {
-        let log = std::fs::read_to_string(&self.log).unwrap_or_default();
+    /// Whether the node's latest disk space log event says that the disk is nearly full.
+    pub(crate) fn reports_disk_full(&self) -> bool {
+        let log = std::fs::read_to_string(&self.log_path).unwrap_or_default();
         let mut lines = log.lines().rev();
-        let last =
+        let last_line =
             lines.find(|line| line.contains("quorate_core::message_log::retention::disk_space"));
-        last.is_some_and(|line| line.contains("nearly full"))
+        last_line.is_some_and(|line| line.contains("nearly full"))
     }
 
-    /// The system says that its process is stopped.
-    pub(crate) fn stands_still(&self) -> bool {
+    /// Whether `/proc` shows the process as stopped by a signal.
+    pub(crate) fn is_paused(&self) -> bool {
         let stat = self
             .pid()
             .and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/stat")).ok());

@@ -1,129 +1,142 @@
-//! What fails, drawn from the seed; and whether it did.
+//! The nemesis: generates a fault schedule from the seed, injects each fault, and confirms that it
+//! took effect. This file defines the faults as they appear in `plan.json`.
+//!
+//! - `plan`: generates the schedule.
+//! - `active_fault`: injects, confirms and heals one fault.
+//! - `impact`: computes which nodes a fault affects, for the checkers.
+//! - `links`: computes which network links a fault affects.
+//! - `membership`: adds and removes nodes.
 
-mod damage;
-mod members;
+mod active_fault;
+mod impact;
+mod links;
+mod membership;
 mod plan;
-mod strike;
-mod ways;
 
 use std::fmt;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::plan::plan;
-pub(crate) use self::strike::Strike;
-use crate::cluster::Quality;
+pub(crate) use self::active_fault::ActiveFault;
+pub(crate) use self::plan::generate_faults;
+use crate::cluster::LinkFaults;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PlannedFault {
-    /// Since the load began.
-    pub(crate) from_ms: u64,
-    pub(crate) to_ms: u64,
-    pub(crate) kind: Kind,
+    /// Milliseconds since the start of the load, like `end_ms`.
+    pub(crate) start_ms: u64,
+    pub(crate) end_ms: u64,
+    pub(crate) kind: FaultKind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
-    /// These and the others do not reach each other.
+pub(crate) enum FaultKind {
+    /// Partitions the targets from all other nodes.
     Partition(Vec<Target>),
-    /// It hears nobody.
-    Deaf(Target),
-    /// Nobody hears it.
-    Mute(Target),
-    /// These and the others reach each other by way of one node alone.
+    /// Drops all packets sent to the target.
+    DropInbound(Target),
+    /// Drops all packets sent by the target.
+    DropOutbound(Target),
+    /// Partitions `side` from the other nodes, except for `bridge`, which still reaches both sides.
     Bridge {
         bridge: Target,
         side: Vec<Target>,
     },
-    Packet(Quality),
+    /// Drops, duplicates and delays packets on all links.
+    Packet(LinkFaults),
+    /// Kills the targets with SIGKILL and restarts them when the fault ends.
     Kill(Vec<Target>),
-    /// Stopped as an operator does it, and started again.
+    /// Shuts the target down gracefully and restarts it when the fault ends.
     Restart(Target),
+    /// Suspends the targets with SIGSTOP.
     Pause(Vec<Target>),
+    /// Skews the target's wall clock.
     Clock {
         target: Target,
-        by_s: i64,
+        offset_s: i64,
     },
     Disk {
         target: Target,
-        trouble: DiskTrouble,
+        mode: DiskFault,
     },
-    /// One more core joins, and leaves.
-    Grow,
-    /// A replicant is forgotten, and comes back as another one of the same name.
-    Replace(Target),
+    /// Adds a core, which leaves again when the fault ends.
+    AddCore,
+    /// Removes a replicant and wipes its data. It rejoins as a new member with the same name.
+    ReplaceReplicant(Target),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum DiskTrouble {
-    /// Each sync takes so much longer.
+pub(crate) enum DiskFault {
+    /// Delays each sync by `ms` milliseconds.
     Slow {
         ms: u64,
     },
-    Errors,
+    IoErrors,
     Full,
-    /// What was not synced is gone, and the node with it. For this, the run needs a disk.
+    /// Kills the node and discards its unsynced writes. Needs a loop device, and therefore root.
     PowerLoss,
 }
 
-/// Numbers are counted from 0.
+/// A node that a fault applies to. Indices start at 0 within each role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Target {
-    /// Whoever leads by then.
+    /// The core that is the leader when the fault starts.
     Leader,
     Core(u32),
     Replicant(u32),
 }
 
-impl Kind {
+impl FaultKind {
+    /// The fault's targets. For a bridge fault, the bridge node comes first.
     pub(crate) fn targets(&self) -> Vec<Target> {
         match self {
             Self::Partition(targets) | Self::Kill(targets) | Self::Pause(targets) => {
                 targets.clone()
             }
             Self::Bridge { bridge, side } => {
-                let side = side.iter().filter(|it| *it != bridge);
+                let side = side.iter().filter(|target| *target != bridge);
                 [bridge].into_iter().chain(side).copied().collect()
             }
-            Self::Deaf(target)
-            | Self::Mute(target)
+            Self::DropInbound(target)
+            | Self::DropOutbound(target)
             | Self::Restart(target)
             | Self::Clock { target, .. }
             | Self::Disk { target, .. }
-            | Self::Replace(target) => vec![*target],
-            Self::Packet(_) | Self::Grow => Vec::new(),
+            | Self::ReplaceReplicant(target) => vec![*target],
+            Self::Packet(_) | Self::AddCore => Vec::new(),
         }
     }
 
-    /// A leader that this strikes does not stay one.
-    const fn ends_terms(&self) -> bool {
+    /// Whether a leader hit by this fault is expected to lose its leadership.
+    const fn deposes_leader(&self) -> bool {
         matches!(
             self,
             Self::Partition(_)
-                | Self::Mute(_)
+                | Self::DropOutbound(_)
                 | Self::Kill(_)
                 | Self::Pause(_)
                 | Self::Restart(_)
                 | Self::Disk {
-                    trouble: DiskTrouble::Errors | DiskTrouble::Full | DiskTrouble::PowerLoss,
+                    mode: DiskFault::IoErrors | DiskFault::Full | DiskFault::PowerLoss,
                     ..
                 }
         )
     }
 }
 
-pub(crate) fn names() -> PossibleValuesParser {
-    let names = plan::KINDS.iter().map(|kind| (kind.name, kind.about));
-    let others = [
-        (plan::ALL, "any of them, one after the other"),
-        (plan::NONE, "nothing fails"),
+/// The parser for `--nemesis`, with help for each value.
+pub(crate) fn value_parser() -> PossibleValuesParser {
+    let names = plan::NEMESES.iter().map(|kind| (kind.name, kind.help));
+    let special = [
+        (plan::ALL, "faults of all kinds, one at a time"),
+        (plan::NONE, "no faults"),
     ];
-    let values = names.chain(others);
-    let values = values.map(|(name, about)| PossibleValue::new(name).help(about));
+    let values = names.chain(special);
+    let values = values.map(|(name, help)| PossibleValue::new(name).help(help));
     values.collect::<Vec<_>>().into()
 }
 
@@ -131,8 +144,8 @@ impl fmt::Display for Target {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Leader => write!(formatter, "the leader"),
-            Self::Core(number) => write!(formatter, "core{}", number + 1),
-            Self::Replicant(number) => write!(formatter, "rep{}", number + 1),
+            Self::Core(index) => write!(formatter, "core{}", index + 1),
+            Self::Replicant(index) => write!(formatter, "rep{}", index + 1),
         }
     }
 }

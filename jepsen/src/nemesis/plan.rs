@@ -1,119 +1,127 @@
-//! From a seed to faults, one after the other. Pure.
+//! Generates the fault schedule of a run. Faults never overlap, and the same settings and seed
+//! always give the same schedule.
 
 use quorate_checkers::rng::Rng;
 
-use super::{DiskTrouble, Kind, PlannedFault, Target};
-use crate::cluster::Quality;
+use super::{DiskFault, FaultKind, PlannedFault, Target};
+use crate::cluster::LinkFaults;
 use crate::plan::Settings;
 use crate::tier::Tier;
 
 pub(super) const NONE: &str = "none";
 pub(super) const ALL: &str = "all";
 
-pub(super) struct Sort {
+/// A value of `--nemesis` and the generator for its faults.
+pub(super) struct Nemesis {
     pub(super) name: &'static str,
-    pub(super) about: &'static str,
-    draw: fn(&Settings, &mut Rng) -> Kind,
+    pub(super) help: &'static str,
+    generate: fn(&Settings, &mut Rng) -> FaultKind,
 }
 
-pub(super) const KINDS: &[Sort] = &[
-    Sort {
+pub(super) const NEMESES: &[Nemesis] = &[
+    Nemesis {
         name: "partition",
-        about: "some nodes and the others do not reach each other",
-        draw: partition,
+        help: "partition the nodes into two groups",
+        generate: partition,
     },
-    Sort {
+    Nemesis {
         name: "oneway",
-        about: "a node hears nobody, or nobody hears it",
-        draw: oneway,
+        help: "drop all packets to a node, or all packets from it",
+        generate: oneway,
     },
-    Sort {
+    Nemesis {
         name: "bridge",
-        about: "two halves reach each other by way of one node",
-        draw: bridge,
+        help: "partition the nodes into two groups that both still reach one node",
+        generate: bridge,
     },
-    Sort {
+    Nemesis {
         name: "kill",
-        about: "nodes are killed, and started again",
-        draw: kill,
+        help: "kill nodes with SIGKILL, then restart them",
+        generate: kill,
     },
-    Sort {
+    Nemesis {
         name: "pause",
-        about: "nodes stand still for a while",
-        draw: pause,
+        help: "suspend nodes with SIGSTOP, then resume them",
+        generate: pause,
     },
-    Sort {
+    Nemesis {
         name: "clock",
-        about: "the wall clock of a node jumps by hours",
-        draw: clock,
+        help: "skew a node's wall clock by up to 11 hours",
+        generate: clock,
     },
-    Sort {
+    Nemesis {
         name: "disk",
-        about: "the disk of a core is slow, full or broken, or loses its power",
-        draw: disk,
+        help: "make a core's disk slow, full or faulty, or cut its power",
+        generate: disk,
     },
-    Sort {
+    Nemesis {
         name: "packet",
-        about: "packets are lost, doubled, late, and overtake each other",
-        draw: packet,
+        help: "drop, duplicate, delay and reorder packets",
+        generate: packet,
     },
-    Sort {
+    Nemesis {
         name: "member",
-        about: "nodes join, leave and are replaced",
-        draw: member,
+        help: "add, remove, replace and restart nodes",
+        generate: member,
     },
 ];
 
-/// The cluster is whole before the first one.
-const FIRST_MS: u64 = 3_000;
-/// So long after the last one, there is load still.
-const REST_MS: u64 = 1_000;
-/// A lease is over after 6 s: some faults are shorter, and some longer.
-const SHORT_MS: (u64, u64) = (1_000, 5_000);
-const LONG_MS: (u64, u64) = (7_000, 12_000);
-/// A core may have nothing to write for two seconds, and would not notice its disk.
-const DISK_MS: u64 = 4_000;
-/// In which the cluster gets well again.
-const PAUSE_MS: (u64, u64) = (4_000, 8_000);
-/// Nodes have to agree to a day, for their certificates.
-const LONGEST_JUMP_S: u64 = 11 * 3_600;
+/// The load runs on a healthy cluster for this long before the first fault.
+const FIRST_FAULT_MS: u64 = 3_000;
+/// The load continues for at least this long after the last fault.
+const FINAL_LOAD_MS: u64 = 1_000;
+/// Ranges of fault durations. A node's lease expires after 6 s, so it survives short faults but not
+/// long ones.
+const SHORT_FAULT_MS: (u64, u64) = (1_000, 5_000);
+const LONG_FAULT_MS: (u64, u64) = (7_000, 12_000);
+/// A core may not write for two seconds, so a shorter disk fault could go unnoticed.
+const MIN_DISK_FAULT_MS: u64 = 4_000;
+/// Range of the gap between faults, in which the cluster recovers.
+const RECOVERY_GAP_MS: (u64, u64) = (4_000, 8_000);
+/// Node certificates are valid only if clocks agree to within a day.
+const MAX_CLOCK_SKEW_S: u64 = 11 * 3_600;
 
-pub(crate) fn plan(settings: &Settings, rng: &mut Rng) -> Vec<PlannedFault> {
-    let kinds = KINDS.iter();
-    let kinds = kinds.filter(|kind| settings.nemesis == ALL || settings.nemesis == kind.name);
-    let kinds: Vec<&Sort> = kinds.collect();
+pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<PlannedFault> {
+    let nemeses = NEMESES.iter();
+    let nemeses =
+        nemeses.filter(|nemesis| settings.nemesis == ALL || settings.nemesis == nemesis.name);
+    let nemeses: Vec<&Nemesis> = nemeses.collect();
     let mut faults = Vec::new();
-    let mut from_ms = FIRST_MS;
-    let end_ms = settings.time * 1_000 - REST_MS;
-    while !kinds.is_empty() {
-        let (shortest, longest) = if rng.percent(40) { LONG_MS } else { SHORT_MS };
-        let length_ms = rng.between(shortest, longest);
-        let kind = (rng.pick(&kinds).draw)(settings, rng);
-        let least_ms = match kind {
-            Kind::Disk { .. } => DISK_MS,
-            _ => SHORT_MS.0,
+    let mut start_ms = FIRST_FAULT_MS;
+    let deadline_ms = settings.time * 1_000 - FINAL_LOAD_MS;
+    while !nemeses.is_empty() {
+        let (low_ms, high_ms) = if rng.percent(40) {
+            LONG_FAULT_MS
+        } else {
+            SHORT_FAULT_MS
         };
-        let to_ms = (from_ms + length_ms.max(least_ms)).min(end_ms);
-        // A first one that is too short is better than none.
-        if to_ms < from_ms + least_ms && !faults.is_empty() {
+        let duration_ms = rng.between(low_ms, high_ms);
+        let kind = (rng.pick(&nemeses).generate)(settings, rng);
+        let min_duration_ms = match kind {
+            FaultKind::Disk { .. } => MIN_DISK_FAULT_MS,
+            _ => SHORT_FAULT_MS.0,
+        };
+        let end_ms = (start_ms + duration_ms.max(min_duration_ms)).min(deadline_ms);
+        // Keep the first fault even if it is cut short, so that every run has one.
+        if end_ms < start_ms + min_duration_ms && !faults.is_empty() {
             break;
         }
         faults.push(PlannedFault {
-            from_ms,
-            to_ms,
+            start_ms,
+            end_ms,
             kind,
         });
-        from_ms = to_ms + rng.between(PAUSE_MS.0, PAUSE_MS.1);
+        start_ms = end_ms + rng.between(RECOVERY_GAP_MS.0, RECOVERY_GAP_MS.1);
     }
     faults
 }
 
-/// The leader more often than others: that is where it hurts.
-fn anybody(settings: &Settings, rng: &mut Rng) -> Target {
+/// Picks a random node, favouring the leader because its failure is the most disruptive.
+fn any_node(settings: &Settings, rng: &mut Rng) -> Target {
     match rng.below(u64::from(settings.cores + settings.replicants)) as u32 {
         _ if rng.percent(30) => Target::Leader,
-        number if number < settings.cores => Target::Core(number),
-        number => Target::Replicant(number - settings.cores),
+        index if index < settings.cores => Target::Core(index),
+        index => Target::Replicant(index - settings.cores),
     }
 }
 
@@ -132,86 +140,86 @@ fn all_cores(settings: &Settings) -> Vec<Target> {
     (0..settings.cores).map(Target::Core).collect()
 }
 
-fn everybody(settings: &Settings) -> Vec<Target> {
+fn all_nodes(settings: &Settings) -> Vec<Target> {
     let replicants = (0..settings.replicants).map(Target::Replicant);
     all_cores(settings).into_iter().chain(replicants).collect()
 }
 
-/// Some of them, each with the same chance; not all, and not none.
-fn some(mut nodes: Vec<Target>, rng: &mut Rng) -> Vec<Target> {
+/// Picks a random subset of `nodes` that is neither empty nor complete.
+fn random_subset(mut nodes: Vec<Target>, rng: &mut Rng) -> Vec<Target> {
     rng.shuffle(&mut nodes);
     let count = rng.between(1, nodes.len() as u64 - 1);
     nodes.truncate(count as usize);
     nodes
 }
 
-fn partition(settings: &Settings, rng: &mut Rng) -> Kind {
-    Kind::Partition(match rng.percent(50) {
-        true => vec![anybody(settings, rng)],
-        false => some(everybody(settings), rng),
+fn partition(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    FaultKind::Partition(match rng.percent(50) {
+        true => vec![any_node(settings, rng)],
+        false => random_subset(all_nodes(settings), rng),
     })
 }
 
-fn oneway(settings: &Settings, rng: &mut Rng) -> Kind {
-    let target = anybody(settings, rng);
+fn oneway(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    let target = any_node(settings, rng);
     match rng.percent(50) {
-        true => Kind::Deaf(target),
-        false => Kind::Mute(target),
+        true => FaultKind::DropInbound(target),
+        false => FaultKind::DropOutbound(target),
     }
 }
 
-fn bridge(settings: &Settings, rng: &mut Rng) -> Kind {
+fn bridge(settings: &Settings, rng: &mut Rng) -> FaultKind {
     let bridge = Target::Core(rng.below(u64::from(settings.cores)) as u32);
-    let mut others = everybody(settings);
+    let mut others = all_nodes(settings);
     others.retain(|node| *node != bridge);
-    Kind::Bridge {
+    FaultKind::Bridge {
         bridge,
-        side: some(others, rng),
+        side: random_subset(others, rng),
     }
 }
 
-fn kill(settings: &Settings, rng: &mut Rng) -> Kind {
-    Kind::Kill(match rng.below(10) {
+fn kill(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    FaultKind::Kill(match rng.below(10) {
         0 => all_cores(settings),
         1 | 2 => vec![Target::Leader, any_replicant(settings, rng)],
-        _ => vec![anybody(settings, rng)],
+        _ => vec![any_node(settings, rng)],
     })
 }
 
-fn pause(settings: &Settings, rng: &mut Rng) -> Kind {
-    Kind::Pause(match rng.below(10) {
-        0 => some(everybody(settings), rng),
-        _ => vec![anybody(settings, rng)],
+fn pause(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    FaultKind::Pause(match rng.below(10) {
+        0 => random_subset(all_nodes(settings), rng),
+        _ => vec![any_node(settings, rng)],
     })
 }
 
-fn clock(settings: &Settings, rng: &mut Rng) -> Kind {
-    let jump = rng.between(60, LONGEST_JUMP_S) as i64;
-    Kind::Clock {
-        target: anybody(settings, rng),
-        by_s: if rng.percent(50) { jump } else { -jump },
+fn clock(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    let skew_s = rng.between(60, MAX_CLOCK_SKEW_S) as i64;
+    FaultKind::Clock {
+        target: any_node(settings, rng),
+        offset_s: if rng.percent(50) { skew_s } else { -skew_s },
     }
 }
 
-fn disk(settings: &Settings, rng: &mut Rng) -> Kind {
+fn disk(settings: &Settings, rng: &mut Rng) -> FaultKind {
     let can_lose_power = settings.tier == Tier::Root;
-    Kind::Disk {
+    FaultKind::Disk {
         target: any_core(settings, rng),
-        trouble: match rng.below(6) {
-            0 | 1 => DiskTrouble::Slow {
+        mode: match rng.below(6) {
+            0 | 1 => DiskFault::Slow {
                 ms: rng.between(20, 300),
             },
-            2 => DiskTrouble::Errors,
-            3 => DiskTrouble::Full,
-            _ if can_lose_power => DiskTrouble::PowerLoss,
-            _ => DiskTrouble::Errors,
+            2 => DiskFault::IoErrors,
+            3 => DiskFault::Full,
+            _ if can_lose_power => DiskFault::PowerLoss,
+            _ => DiskFault::IoErrors,
         },
     }
 }
 
-fn packet(_: &Settings, rng: &mut Rng) -> Kind {
-    Kind::Packet(Quality {
-        is_cut: false,
+fn packet(_: &Settings, rng: &mut Rng) -> FaultKind {
+    FaultKind::Packet(LinkFaults {
+        is_blocked: false,
         loss_permille: rng.between(5, 100),
         duplicate_permille: rng.below(200),
         delay_ms: rng.below(30),
@@ -219,11 +227,11 @@ fn packet(_: &Settings, rng: &mut Rng) -> Kind {
     })
 }
 
-fn member(settings: &Settings, rng: &mut Rng) -> Kind {
+fn member(settings: &Settings, rng: &mut Rng) -> FaultKind {
     match rng.below(3) {
-        0 => Kind::Grow,
-        1 => Kind::Replace(any_replicant(settings, rng)),
-        _ => Kind::Restart(anybody(settings, rng)),
+        0 => FaultKind::AddCore,
+        1 => FaultKind::ReplaceReplicant(any_replicant(settings, rng)),
+        _ => FaultKind::Restart(any_node(settings, rng)),
     }
 }
 
@@ -233,26 +241,26 @@ mod tests {
     use crate::plan::tests::settings;
 
     #[test]
-    fn a_seed_gives_one_plan_whose_faults_follow_each_other_and_end_in_time() {
+    fn schedule_is_deterministic_sequential_and_ends_before_load() {
         for seed in 0..200 {
             let settings = settings("all", "all", seed);
             let plan = Plan::new(settings.clone());
             assert_eq!(plan, Plan::new(settings.clone()));
-            let mut last = 0;
+            let mut previous_end_ms = 0;
             for fault in &plan.faults {
-                let is_ordered = last < fault.from_ms && fault.from_ms < fault.to_ms;
+                let is_ordered = previous_end_ms < fault.start_ms && fault.start_ms < fault.end_ms;
                 assert!(is_ordered, "{fault:?}");
-                last = fault.to_ms;
+                previous_end_ms = fault.end_ms;
             }
-            assert!(last < settings.time * 1_000 && !plan.faults.is_empty());
+            assert!(previous_end_ms < settings.time * 1_000 && !plan.faults.is_empty());
         }
     }
 
     #[test]
-    fn the_smallest_cluster_can_be_harmed_as_well() {
-        for kind in super::KINDS {
+    fn every_nemesis_supports_the_smallest_cluster() {
+        for nemesis in super::NEMESES {
             for seed in 0..50 {
-                let mut settings = settings("qos", kind.name, seed);
+                let mut settings = settings("qos", nemesis.name, seed);
                 (settings.cores, settings.replicants) = (1, 2);
                 assert!(!Plan::new(settings).faults.is_empty());
             }

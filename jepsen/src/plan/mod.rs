@@ -1,6 +1,10 @@
-//! What is going to happen, written down before it does. A seed gives one plan.
+//! The plan of a run: its settings, client scripts and fault schedule. A plan is generated
+//! deterministically from the seed and saved as `plan.json` before the run starts.
+//!
+//! - `script`: the operations of one client.
+//! - `builder`: the API with which workloads generate scripts.
 
-mod draft;
+mod builder;
 mod script;
 
 use anyhow::ensure;
@@ -8,64 +12,64 @@ use clap::Args;
 use quorate_checkers::rng::Rng;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::draft::Draft;
-pub(crate) use self::script::{Deed, Script, Step, Wanted};
-use crate::nemesis::{self, DiskTrouble, Kind, PlannedFault, Target};
+pub(crate) use self::builder::ScriptBuilder;
+pub(crate) use self::script::{Op, Script, Step, Subscription};
+use crate::nemesis::{self, DiskFault, FaultKind, PlannedFault, Target};
 use crate::tier::Tier;
 use crate::workload;
 
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub(crate) struct Settings {
-    /// What the clients do
-    #[arg(long, default_value = "mixed", value_parser = workload::names())]
+    /// Workload that the clients run
+    #[arg(long, default_value = "mixed", value_parser = workload::value_parser())]
     pub(crate) workload: String,
-    /// What fails meanwhile
-    #[arg(long, default_value = "all", value_parser = nemesis::names())]
+    /// Faults to inject during the load
+    #[arg(long, default_value = "all", value_parser = nemesis::value_parser())]
     pub(crate) nemesis: String,
-    /// Core nodes
+    /// Number of core nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     pub(crate) cores: u32,
-    /// Replicant nodes, which serve the clients
+    /// Number of replicant nodes, which serve the clients
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=20))]
     pub(crate) replicants: u32,
-    /// Clients of all workloads together; each has six at least
+    /// Total number of clients; each workload gets at least six
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(2..=1000))]
     pub(crate) clients: u32,
-    /// Messages, subscriptions and the like in a second, of all clients
+    /// Total client operations per second
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(crate) rate: u32,
-    /// Seconds of load; healing and the last checks come after it
+    /// Duration of the load in seconds, excluding recovery and final checks
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(5..=86_400))]
     pub(crate) time: u64,
-    /// The same seed gives the same plan; without one, any
-    #[arg(long, default_value_t = fresh_seed())]
+    /// Seed from which the plan is generated; random if omitted
+    #[arg(long, default_value_t = random_seed())]
     pub(crate) seed: u64,
-    /// How much of the machine it may use; see `jepsen doctor`
+    /// Isolation level, which determines the available faults; see `jepsen doctor`
     #[arg(long, default_value = "auto")]
     pub(crate) tier: Tier,
-    /// A bug for all nodes to run with, in a build that has some
-    #[arg(long, hide = true)]
+    /// Mutant (deliberately injected bug) to enable on all nodes; needs a debug build
+    #[arg(long = "plant", hide = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) plant: Option<String>,
+    pub(crate) mutant: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) settings: Settings,
-    /// One that is kept for long leaves them out: they follow from the settings.
+    /// May be omitted from a plan file, because the scripts can be regenerated from the settings.
     #[serde(default)]
     pub(crate) scripts: Vec<Script>,
     pub(crate) faults: Vec<PlannedFault>,
 }
 
 impl Plan {
-    /// Whether such a fault is to come.
-    pub(crate) fn has(&self, is_such: impl Fn(&Kind) -> bool) -> bool {
-        self.faults.iter().any(|fault| is_such(&fault.kind))
+    /// Whether any planned fault matches `predicate`.
+    pub(crate) fn has_fault(&self, predicate: impl Fn(&FaultKind) -> bool) -> bool {
+        self.faults.iter().any(|fault| predicate(&fault.kind))
     }
 
     pub(crate) fn new(settings: Settings) -> Self {
-        let faults = nemesis::plan(&settings, &mut Rng::derive(settings.seed, &[2]));
+        let faults = nemesis::generate_faults(&settings, &mut Rng::derive(settings.seed, &[2]));
         let plan = Self {
             settings,
             scripts: Vec::new(),
@@ -74,60 +78,62 @@ impl Plan {
         plan.with_scripts()
     }
 
-    /// One that was written by hand may be for nodes that there are not.
-    pub(crate) fn checked(self) -> anyhow::Result<Self> {
+    /// Rejects faults that cannot be injected with these settings, as a hand-written plan may
+    /// contain.
+    pub(crate) fn validated(self) -> anyhow::Result<Self> {
         let settings = &self.settings;
         for PlannedFault {
-            from_ms,
-            to_ms,
+            start_ms,
+            end_ms,
             kind,
         } in &self.faults
         {
             ensure!(
-                from_ms < to_ms,
-                "the plan has a fault that ends at {to_ms} ms and begins at {from_ms} ms"
+                start_ms < end_ms,
+                "invalid plan: a fault starts at {start_ms} ms but ends at {end_ms} ms"
             );
-            let Kind::Disk { trouble, target } = kind else {
+            let FaultKind::Disk { mode, target } = kind else {
                 continue;
             };
             ensure!(
                 !matches!(target, Target::Replicant(_)),
-                "the plan has a disk that fails at {target}; only cores have one that can"
+                "invalid plan: disk fault on {target}, but only cores support disk faults"
             );
             ensure!(
-                *trouble != DiskTrouble::PowerLoss || settings.tier == Tier::Root,
-                "the plan has a core that loses its power, and only the tier `root` can do that"
+                *mode != DiskFault::PowerLoss || settings.tier == Tier::Root,
+                "invalid plan: power loss faults need the `root` tier"
             );
         }
         for target in self.faults.iter().flat_map(|fault| fault.kind.targets()) {
-            let is_there = match target {
+            let exists = match target {
                 Target::Leader => true,
-                Target::Core(number) => number < settings.cores,
-                Target::Replicant(number) => number < settings.replicants,
+                Target::Core(index) => index < settings.cores,
+                Target::Replicant(index) => index < settings.replicants,
             };
             ensure!(
-                is_there,
-                "the plan has a fault for {target}, which is no node of it"
+                exists,
+                "invalid plan: a fault targets {target}, which is not in the cluster"
             );
         }
         Ok(self)
     }
 
+    /// Generates the client scripts if the plan has none.
     pub(crate) fn with_scripts(mut self) -> Self {
         if self.scripts.is_empty() {
-            let mut draft = Draft::new(&self.settings);
-            workload::draft(&mut draft);
-            self.scripts = draft.finish();
+            let mut builder = ScriptBuilder::new(&self.settings);
+            workload::generate(&mut builder);
+            self.scripts = builder.finish();
         }
         self
     }
 }
 
-/// Short enough to be typed again.
-fn fresh_seed() -> u64 {
+/// Returns a seed of at most nine digits, so that it is easy to retype.
+fn random_seed() -> u64 {
     let now = std::time::SystemTime::now();
-    let since = now.duration_since(std::time::UNIX_EPOCH);
-    let nanos = since.map_or(0, |since| since.as_nanos() as u64);
+    let since_epoch = now.duration_since(std::time::UNIX_EPOCH);
+    let nanos = since_epoch.map_or(0, |since_epoch| since_epoch.as_nanos() as u64);
     Rng::new(nanos ^ u64::from(std::process::id())).below(1_000_000_000)
 }
 
@@ -146,7 +152,7 @@ pub(crate) mod tests {
             time: 60,
             seed,
             tier: Tier::Process,
-            plant: None,
+            mutant: None,
         }
     }
 }

@@ -1,62 +1,65 @@
-//! What one client does.
+//! The script of one test client: its session options and its timed operations, as stored in
+//! `plan.json`.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Script {
-    pub(crate) client: String,
-    /// The replicant that it tries first, counted from 0.
-    pub(crate) home: u32,
-    /// How long it waits to be let in before it tries another one.
-    pub(crate) patience_ms: u64,
-    /// What it subscribes to whenever it begins a session.
-    pub(crate) wants: Vec<Wanted>,
-    /// Its session is to outlive its connections, and it sends again what was not acknowledged.
-    pub(crate) is_lasting: bool,
-    /// It leaves a will.
-    pub(crate) is_mortal: bool,
-    /// In the order of time.
+    pub(crate) client_id: String,
+    /// Zero-based index of the replicant to connect to first.
+    pub(crate) replicant: u32,
+    /// How long to wait for CONNACK before trying the next replicant.
+    pub(crate) connect_timeout_ms: u64,
+    /// Subscriptions to make at the start of every session.
+    pub(crate) subscriptions: Vec<Subscription>,
+    /// Whether the client uses a persistent session and retransmits unacknowledged publishes.
+    pub(crate) is_persistent: bool,
+    pub(crate) has_will: bool,
+    /// Sorted by time.
     pub(crate) steps: Vec<Step>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct Subscription {
     pub(crate) filter: String,
     pub(crate) qos: u8,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Step {
-    /// Since the load began.
+    /// Milliseconds since the start of the load.
     pub(crate) at_ms: u64,
-    pub(crate) deed: Deed,
+    pub(crate) op: Op,
 }
 
+/// An operation that a client performs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Deed {
+pub(crate) enum Op {
     Publish {
         topic: String,
         qos: u8,
         retain: bool,
     },
-    Subscribe(Wanted),
+    Subscribe(Subscription),
     Unsubscribe {
         filter: String,
     },
-    /// Subscribes to see what is retained, and unsubscribes.
-    Read {
+    /// Subscribes to receive the topic's retained message, then unsubscribes.
+    ReadRetained {
         topic: String,
     },
-    /// Ends its connection and comes back after a while, to that node or the same one.
-    Leave {
-        politely: bool,
-        for_ms: u64,
-        to: Option<u32>,
+    /// Closes the connection and reconnects after `offline_ms`.
+    Disconnect {
+        /// Whether to send DISCONNECT first.
+        graceful: bool,
+        offline_ms: u64,
+        /// Index of the replicant to reconnect to; `None` for the same one.
+        next_replicant: Option<u32>,
     },
-    /// Connects to another node without a word to the one that it was at, and asks for more on the
-    /// old connection.
-    Move {
-        to: u32,
+    /// Connects to `replicant` without closing the old connection, and keeps publishing on the old
+    /// one to check that it is no longer served.
+    Takeover {
+        replicant: u32,
     },
 }

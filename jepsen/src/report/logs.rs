@@ -1,4 +1,4 @@
-//! What the nodes said, for people.
+//! Reads the nodes' JSON logs and formats excerpts of them for the HTML report.
 
 use std::fmt::{self, Display};
 use std::fs;
@@ -10,35 +10,42 @@ use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Of each node, the last ones before a time.
-const MOST_LINES: usize = 300;
+const MAX_LINES_PER_NODE: usize = 300;
 
-pub(super) struct Log {
+pub(super) struct LogExcerpt {
     pub(super) node: String,
     pub(super) lines: Vec<String>,
-    /// How many more there were before them.
+    /// The number of earlier lines left out of the excerpt.
     pub(super) omitted: usize,
 }
 
-/// Without the time at which the run `began`, all lines count as old enough.
-pub(super) fn read(dir: &Path, began: Option<u64>, until: Micros) -> anyhow::Result<Vec<Log>> {
+/// Returns the last lines that each node logged up to `until`, which is relative to
+/// `start_unix_ms`. Without a start time, the excerpts run to the end of the logs.
+pub(super) fn read(
+    dir: &Path,
+    start_unix_ms: Option<u64>,
+    until: Micros,
+) -> anyhow::Result<Vec<LogExcerpt>> {
     let mut logs = Vec::new();
-    // A history may be judged without the logs.
+    // A history can be checked without the node logs.
     let Ok(files) = fs::read_dir(dir) else {
         return Ok(logs);
     };
     for file in files {
         let path = file?.path();
-        let text = fs::read(&path).with_context(|| format!("can't read {}", path.display()))?;
+        let text = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         let text = String::from_utf8_lossy(&text);
-        let lines: Vec<Line> = text.lines().filter_map(|it| line(it, began)).collect();
-        let is_before = |line: &Line| line.at.is_none_or(|at| at <= until as i64);
+        let lines: Vec<Line> = text
+            .lines()
+            .filter_map(|raw_line| parse_line(raw_line, start_unix_ms))
+            .collect();
+        let is_in_range = |line: &Line| line.at.is_none_or(|at| at <= until as i64);
         let end = lines
             .iter()
-            .rposition(is_before)
+            .rposition(is_in_range)
             .map_or(lines.len(), |last| last + 1);
-        let omitted = end.saturating_sub(MOST_LINES);
-        logs.push(Log {
+        let omitted = end.saturating_sub(MAX_LINES_PER_NODE);
+        logs.push(LogExcerpt {
             node: path
                 .file_stem()
                 .unwrap_or_default()
@@ -48,12 +55,12 @@ pub(super) fn read(dir: &Path, began: Option<u64>, until: Micros) -> anyhow::Res
             omitted,
         });
     }
-    logs.sort_by(|one, other| one.node.cmp(&other.node));
+    logs.sort_by(|a, b| a.node.cmp(&b.node));
     Ok(logs)
 }
 
 struct Line {
-    /// Microseconds since the run began, by the clock of the node.
+    /// Microseconds since the start of the run, by the node's clock.
     at: Option<i64>,
     text: String,
 }
@@ -67,31 +74,35 @@ impl Display for Line {
     }
 }
 
-/// `None` for those that tell of every change.
-fn line(line: &str, began: Option<u64>) -> Option<Line> {
-    let Ok(Value::Object(fields)) = serde_json::from_str(line) else {
-        let text = line.to_owned();
+/// Formats a JSON log line; other text is passed through. Returns `None` for TRACE lines, which
+/// report every state change.
+fn parse_line(parse_line: &str, start_unix_ms: Option<u64>) -> Option<Line> {
+    let Ok(Value::Object(fields)) = serde_json::from_str(parse_line) else {
+        let text = parse_line.to_owned();
         return Some(Line { at: None, text });
     };
-    let text = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default();
-    if text("level") == "TRACE" {
+    let field = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default();
+    if field("level") == "TRACE" {
         return None;
     }
-    let time = OffsetDateTime::parse(text("timestamp"), &Rfc3339).ok();
-    let at = began.zip(time).map(|(began, time)| {
+    let time = OffsetDateTime::parse(field("timestamp"), &Rfc3339).ok();
+    let at = start_unix_ms.zip(time).map(|(start_unix_ms, time)| {
         let since_epoch = (time.unix_timestamp_nanos() / 1_000) as i64;
-        since_epoch - began as i64 * 1_000
+        since_epoch - start_unix_ms as i64 * 1_000
     });
-    let mut told = format!("{:<5} {}", text("level"), text("message"));
+    let mut formatted = format!("{:<5} {}", field("level"), field("message"));
     for (name, value) in &fields {
         if !["timestamp", "level", "message", "target"].contains(&name.as_str()) {
-            told += &match value {
+            formatted += &match value {
                 Value::String(value) => format!("  {name}={value}"),
                 other => format!("  {name}={other}"),
             };
         }
     }
-    Some(Line { at, text: told })
+    Some(Line {
+        at,
+        text: formatted,
+    })
 }
 
 #[cfg(test)]
@@ -99,12 +110,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_for_people() {
+    fn json_lines_are_formatted_and_trace_lines_skipped() {
         let json = r#"{"timestamp":"1970-01-01T00:00:03Z","level":"WARN","message":"gone","node":7,"target":"x"}"#;
-        let told = line(json, Some(1_500)).unwrap().to_string();
-        assert_eq!(told, "     1.500 s WARN  gone  node=7");
-        assert!(line(r#"{"level":"TRACE","message":"applied"}"#, None).is_none());
-        let broken = line("error: half", None).unwrap().to_string();
-        assert_eq!(broken, "error: half");
+        let formatted = parse_line(json, Some(1_500)).unwrap().to_string();
+        assert_eq!(formatted, "     1.500 s WARN  gone  node=7");
+        assert!(parse_line(r#"{"level":"TRACE","message":"applied"}"#, None).is_none());
+        let non_json = parse_line("error: half", None).unwrap().to_string();
+        assert_eq!(non_json, "error: half");
     }
 }

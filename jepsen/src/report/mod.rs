@@ -1,13 +1,19 @@
-//! One page that tells how a run went, with all that it needs in it.
+//! Generates the self-contained HTML report of a run.
+//!
+//! - `page`, `style`, `text`: the HTML document, its CSS and text escaping.
+//! - `metrics`: latency and throughput figures extracted from the history.
+//! - `chart`, `plots`, `lag_chart`: SVG charts over time.
+//! - `counterexample`, `timeline`: the events around the first violation, as a list and a chart.
+//! - `logs`: excerpts from the node logs.
 
 mod chart;
-mod figures;
+mod counterexample;
+mod lag_chart;
 mod logs;
+mod metrics;
 mod page;
 mod plots;
-mod strips;
 mod style;
-mod tale;
 mod text;
 mod timeline;
 
@@ -15,56 +21,56 @@ use std::fs;
 
 use anyhow::Context;
 use quorate_checkers::history::{Entry, Event, Micros};
-use quorate_checkers::story::IndexedHistory;
+use quorate_checkers::indexed::IndexedHistory;
 
-use self::figures::Figures;
+use self::metrics::Metrics;
 use self::page::Page;
 use crate::plan::Plan;
-use crate::results::{self, Results};
+use crate::results::{self, ResultsDir};
 use crate::verdict::Verdict;
 
-/// What nodes say for so long after it went wrong may be about it.
-const AFTERWARDS: Micros = 5_000_000;
+/// Node logs are included up to this long after the first violation.
+const LOG_MARGIN: Micros = 5_000_000;
 
-/// Writes the page, and the pictures in it as files of their own.
+/// Writes `report.html`, and each of its charts as a separate SVG file.
 pub(crate) fn write(
-    results: &Results,
+    results: &ResultsDir,
     plan: &Plan,
     entries: &[Entry],
-    story: &IndexedHistory,
+    history: &IndexedHistory,
     verdict: &Verdict,
 ) -> anyhow::Result<()> {
-    let figures = Figures::of(entries, story);
-    let mut pictures = vec![
-        ("latency", plots::latency(&figures)),
-        ("rate", plots::rate(&figures)),
-        ("nodes", strips::draw(&figures, story)),
+    let metrics = Metrics::from_history(entries, history);
+    let mut charts = vec![
+        ("latency", plots::latency(&metrics)),
+        ("rate", plots::rate(&metrics)),
+        ("nodes", lag_chart::draw(&metrics, history)),
     ];
-    if let Some(violation) = verdict.first() {
-        pictures.push(("timeline", timeline::draw(entries, story, violation)));
+    if let Some(violation) = verdict.first_violation() {
+        charts.push(("timeline", timeline::draw(entries, history, violation)));
     }
-    for (name, picture) in &pictures {
+    for (name, chart) in &charts {
         let path = results.0.join(format!("{name}.svg"));
-        let written = fs::write(&path, picture.standalone());
-        written.with_context(|| format!("can't write {}", path.display()))?;
+        let result = fs::write(&path, chart.to_standalone_svg());
+        result.with_context(|| format!("cannot write {}", path.display()))?;
     }
-    let began = entries.iter().find_map(|entry| match entry.event {
-        Event::Began { unix_ms } => Some(unix_ms),
+    let start_unix_ms = entries.iter().find_map(|entry| match entry.event {
+        Event::Started { unix_ms } => Some(unix_ms),
         _ => None,
     });
-    let until = verdict
-        .first()
-        .map_or(story.end, |it| it.span.end + AFTERWARDS);
+    let logs_until = verdict
+        .first_violation()
+        .map_or(history.end, |violation| violation.span.end + LOG_MARGIN);
     let page = Page {
-        binary: results::load(&results.binary())?,
+        binary: results::read_json(&results.binary())?,
         plan,
-        story,
+        history,
         verdict,
-        figures: &figures,
-        pictures: &pictures,
+        metrics: &metrics,
+        charts: &charts,
         entries,
-        logs: logs::read(&results.nodes(), began, until)?,
+        logs: logs::read(&results.node_logs(), start_unix_ms, logs_until)?,
     };
     let path = results.report();
-    fs::write(&path, page.render()).with_context(|| format!("can't write {}", path.display()))
+    fs::write(&path, page.render()).with_context(|| format!("cannot write {}", path.display()))
 }

@@ -1,72 +1,72 @@
-//! The page itself.
+//! Renders the HTML report of a run: the verdict, first counterexample, checked properties, faults,
+//! per-node statistics, charts and node logs.
 
 use std::fmt::Write;
 
 use quorate_checkers::history::{Entry, FaultEffect};
-use quorate_checkers::story::IndexedHistory;
+use quorate_checkers::indexed::IndexedHistory;
 
 use super::chart::Chart;
-use super::figures::{Figures, percentile};
-use super::logs::Log;
-use super::text::{Escaped, seconds};
-use super::{style, tale};
+use super::logs::LogExcerpt;
+use super::metrics::{Metrics, percentile};
+use super::text::{Escaped, format_seconds};
+use super::{counterexample, style};
 use crate::binary::BinaryInfo;
 use crate::plan::Plan;
-use crate::verdict::{Decision, Verdict};
+use crate::verdict::{Validity, Verdict};
 use crate::workload;
 
-/// Of each promise that was broken.
-const MOST_VIOLATIONS: usize = 20;
+const MAX_VIOLATIONS_PER_PROPERTY: usize = 20;
 
 pub(super) struct Page<'a> {
     pub(super) binary: BinaryInfo,
     pub(super) plan: &'a Plan,
-    pub(super) story: &'a IndexedHistory,
+    pub(super) history: &'a IndexedHistory,
     pub(super) verdict: &'a Verdict,
-    pub(super) figures: &'a Figures<'a>,
-    pub(super) pictures: &'a [(&'a str, Chart)],
+    pub(super) metrics: &'a Metrics<'a>,
+    pub(super) charts: &'a [(&'a str, Chart)],
     pub(super) entries: &'a [Entry],
-    pub(super) logs: Vec<Log>,
+    pub(super) logs: Vec<LogExcerpt>,
 }
 
 impl Page<'_> {
     pub(super) fn render(&self) -> String {
-        let mut page = String::new();
+        let mut html = String::new();
         // Writing to a string never fails.
-        let _ = self.write(&mut page);
-        page
+        let _ = self.write(&mut html);
+        html
     }
 
-    fn write(&self, page: &mut String) -> std::fmt::Result {
-        let decision = self.verdict.decision;
-        let class = match decision {
-            Decision::Valid => "valid",
-            Decision::Invalid => "invalid",
-            Decision::Unknown => "unknown",
+    fn write(&self, html: &mut String) -> std::fmt::Result {
+        let validity = self.verdict.validity;
+        let class = match validity {
+            Validity::Valid => "valid",
+            Validity::Invalid => "invalid",
+            Validity::Unknown => "unknown",
         };
         let settings = &self.plan.settings;
         write!(
-            page,
+            html,
             "<!doctype html><html lang='en'><head><meta charset='utf-8'>\
-             <meta name='viewport' content='width=device-width'><title>{decision}: {} under {}, seed \
+             <meta name='viewport' content='width=device-width'><title>{validity}: {} under {}, seed \
              {}</title><style>{}{}{}</style></head><body>",
             Escaped(&settings.workload),
             Escaped(&settings.nemesis),
             settings.seed,
             style::COLOURS,
-            style::PICTURE,
+            style::CHART,
             style::PAGE
         )?;
         write!(
-            page,
+            html,
             "<h1 class='{class}'>{}</h1><p class='faint'>Workload <b>{}</b>, nemesis <b>{}</b>, seed \
              <b>{}</b>, tier {}: {} cores, {} replicants, {} clients, {} s of load.</p>",
-            match decision {
-                Decision::Valid => "Valid: no promise was broken",
-                Decision::Invalid => "Invalid: a promise was broken",
-                Decision::Unknown => "Unknown: this run proves too little",
+            match validity {
+                Validity::Valid => "Valid: no violations found",
+                Validity::Invalid => "Invalid: a property was violated",
+                Validity::Unknown => "Unknown: the run is inconclusive",
             },
-            Escaped(workload::told(settings)),
+            Escaped(workload::describe(settings)),
             Escaped(&settings.nemesis),
             settings.seed,
             settings.tier.name(),
@@ -76,167 +76,171 @@ impl Page<'_> {
             settings.time
         )?;
         write!(
-            page,
+            html,
             "<p class='faint'>Binary: <code>{}</code>, {}.</p>",
             Escaped(self.binary.path.display()),
             Escaped(&self.binary.version)
         )?;
-        self.write_reason(page)?;
-        self.write_promises(page)?;
-        self.write_faults(page)?;
-        self.write_service(page)?;
-        for (_, picture) in self.pictures.iter().filter(|(name, _)| *name != "timeline") {
-            write!(page, "<h2>{}</h2>{}", picture.title(), picture.inline())?;
+        self.write_reason(html)?;
+        self.write_properties(html)?;
+        self.write_faults(html)?;
+        self.write_node_stats(html)?;
+        for (_, chart) in self.charts.iter().filter(|(name, _)| *name != "timeline") {
+            write!(html, "<h2>{}</h2>{}", chart.title(), chart.to_inline_svg())?;
         }
-        self.write_logs(page)?;
+        self.write_logs(html)?;
         write!(
-            page,
-            "<p class='faint'>Times are seconds since the run began. The shaded times are the faults \
-             above. <code>jepsen repro DIR</code> runs this schedule again.</p></body></html>"
+            html,
+            "<p class='faint'>Times are seconds since the start of the run. Shaded areas mark the \
+             faults. <code>jepsen repro DIR</code> repeats this plan.</p></body></html>"
         )
     }
 
-    /// What was wrong first, and all that happened around it.
-    fn write_reason(&self, page: &mut String) -> std::fmt::Result {
+    /// Writes the first reason why the run is not valid and, for a violation, the events around it.
+    fn write_reason(&self, html: &mut String) -> std::fmt::Result {
         let Some(reason) = self.verdict.reasons.first() else {
             return Ok(());
         };
-        let class = match self.verdict.decision {
-            Decision::Unknown => "reason unknown-reason",
-            Decision::Valid | Decision::Invalid => "reason",
+        let class = match self.verdict.validity {
+            Validity::Unknown => "reason unknown-reason",
+            Validity::Valid | Validity::Invalid => "reason",
         };
-        write!(page, "<p class='{class}'>{}</p>", Escaped(reason))?;
-        let picture = self.pictures.iter().find(|(name, _)| *name == "timeline");
-        let (Some((_, picture)), Some(violation)) = (picture, self.verdict.first()) else {
+        write!(html, "<p class='{class}'>{}</p>", Escaped(reason))?;
+        let chart = self.charts.iter().find(|(name, _)| *name == "timeline");
+        let (Some((_, chart)), Some(violation)) = (chart, self.verdict.first_violation()) else {
             return Ok(());
         };
         write!(
-            page,
-            "<h2>{}</h2><p class='faint'>Green was done, red refused, yellow never answered; a dot \
-             is what came by itself, such as a message.</p>{}<details><summary>The same in words</summary><table>",
-            picture.title(),
-            picture.inline()
+            html,
+            "<h2>{}</h2><p class='faint'>Green: ok. Red: failed. Yellow: indeterminate. Dots are \
+             events, such as a received message.</p>{}\
+             <details><summary>Show as a table</summary><table>",
+            chart.title(),
+            chart.to_inline_svg()
         )?;
-        for deed in tale::tell(self.entries, self.story, violation) {
-            let end = deed.to.map_or_else(|| "never answered".to_owned(), seconds);
+        for event in counterexample::relevant_events(self.entries, self.history, violation) {
+            let end = event
+                .end
+                .map_or_else(|| "indeterminate".to_owned(), format_seconds);
             write!(
-                page,
+                html,
                 "<tr><td class='number'>{}</td><td class='number'>{end}</td><td>{}</td><td>{}</td></tr>",
-                seconds(deed.from),
-                Escaped(deed.who),
-                Escaped(deed.what)
+                format_seconds(event.start),
+                Escaped(event.actor),
+                Escaped(event.description)
             )?;
         }
-        page.write_str("</table></details>")
+        html.write_str("</table></details>")
     }
 
-    fn write_promises(&self, page: &mut String) -> std::fmt::Result {
-        page.write_str(
-            "<h2>Promises</h2><table><tr><th>Promise</th><th></th><th class='number'>Checked</th>\
-             <th class='number'>Broken</th></tr>",
+    fn write_properties(&self, html: &mut String) -> std::fmt::Result {
+        html.write_str(
+            "<h2>Properties</h2><table><tr><th>Property</th><th></th><th class='number'>Checked</th>\
+             <th class='number'>Violations</th></tr>",
         )?;
-        for kept in &self.verdict.promises {
-            let judgement = &kept.judgement;
-            let broken = judgement.violations.len();
-            let class = match (judgement.checked, broken) {
+        for property in &self.verdict.properties {
+            let result = &property.result;
+            let violation_count = result.violations.len();
+            let class = match (result.checked, violation_count) {
                 (0, 0) => "faint",
                 (_, 0) => "valid",
                 _ => "invalid",
             };
             write!(
-                page,
+                html,
                 "<tr><td class='{class}'><b>{}</b></td><td>{}",
-                kept.name,
-                Escaped(&kept.text)
+                property.name,
+                Escaped(&property.description)
             )?;
-            if broken > 0 {
-                page.write_str("<details><summary>What was seen</summary>")?;
-                for violation in judgement.violations.iter().take(MOST_VIOLATIONS) {
-                    write!(page, "<p>{}</p>", Escaped(&violation.what))?;
+            if violation_count > 0 {
+                html.write_str("<details><summary>Violations</summary>")?;
+                for violation in result.violations.iter().take(MAX_VIOLATIONS_PER_PROPERTY) {
+                    write!(html, "<p>{}</p>", Escaped(&violation.description))?;
                 }
-                page.write_str("</details>")?;
+                html.write_str("</details>")?;
             }
             write!(
-                page,
-                "</td><td class='number'>{}</td><td class='number {class}'>{broken}</td></tr>",
-                judgement.checked
+                html,
+                "</td><td class='number'>{}</td><td class='number {class}'>{violation_count}</td></tr>",
+                result.checked
             )?;
         }
-        page.write_str("</table>")
+        html.write_str("</table>")
     }
 
-    fn write_faults(&self, page: &mut String) -> std::fmt::Result {
-        if self.story.faults.is_empty() {
-            return page.write_str("<h2>Faults</h2><p>None.</p>");
+    fn write_faults(&self, html: &mut String) -> std::fmt::Result {
+        if self.history.faults.is_empty() {
+            return html.write_str("<h2>Faults</h2><p>None.</p>");
         }
-        page.write_str(
-            "<h2>Faults</h2><table><tr><th></th><th class='number'>From</th><th class='number'>To\
-             </th><th>What</th><th>Seen to have happened</th><th>Strikes</th></tr>",
+        html.write_str(
+            "<h2>Faults</h2><table><tr><th></th><th class='number'>Start</th><th class='number'>End\
+             </th><th>Fault</th><th>Observed effect</th><th>Affected nodes</th></tr>",
         )?;
-        for (at, fault) in self.story.faults.iter().enumerate() {
-            let struck = match fault.harm {
-                FaultEffect::None => "nobody".to_owned(),
+        for (index, fault) in self.history.faults.iter().enumerate() {
+            let affected = match fault.effect {
+                FaultEffect::None => "none".to_owned(),
                 _ => fault.nodes.join(", "),
             };
             write!(
-                page,
+                html,
                 "<tr><td class='invalid'>{}</td><td class='number'>{}</td><td class='number'>{}</td>\
                  <td>{}</td><td>{}</td><td>{}</td></tr>",
-                at + 1,
-                seconds(fault.span.start),
-                seconds(fault.span.end),
-                Escaped(&fault.what),
-                Escaped(fault.evidence.as_deref().unwrap_or("nothing")),
-                Escaped(struck)
+                index + 1,
+                format_seconds(fault.span.start),
+                format_seconds(fault.span.end),
+                Escaped(&fault.description),
+                Escaped(fault.evidence.as_deref().unwrap_or("none")),
+                Escaped(affected)
             )?;
         }
-        page.write_str("</table>")
+        html.write_str("</table>")
     }
 
-    /// How each node has served its clients.
-    fn write_service(&self, page: &mut String) -> std::fmt::Result {
-        page.write_str(
-            "<h2>Service</h2><table><tr><th>Node</th><th>Clients asked it to</th>\
-             <th class='number'>Asked</th><th class='number'>Done</th>\
-             <th class='number'>Median</th><th class='number'>Longest</th></tr>",
+    /// Writes the operation counts and latencies of each node.
+    fn write_node_stats(&self, html: &mut String) -> std::fmt::Result {
+        html.write_str(
+            "<h2>Operations by node</h2><table><tr><th>Node</th><th>Operation</th>\
+             <th class='number'>Invoked</th><th class='number'>OK</th>\
+             <th class='number'>Median latency</th><th class='number'>Max latency</th></tr>",
         )?;
-        for ((node, sort), service) in &self.figures.service {
-            let mut latencies = service.latencies.clone();
+        for ((node, kind), stats) in &self.metrics.node_stats {
+            let mut latencies = stats.latencies.clone();
             latencies.sort_unstable();
-            let told = |percent| percentile(&latencies, percent).map_or_else(String::new, seconds);
+            let latency_at =
+                |percent| percentile(&latencies, percent).map_or_else(String::new, format_seconds);
             write!(
-                page,
+                html,
                 "<tr><td>{}</td><td>{}</td><td class='number'>{}</td><td class='number'>{}</td>\
                  <td class='number'>{}</td><td class='number'>{}</td></tr>",
                 Escaped(node),
-                sort.name(),
-                service.asked,
+                kind.name(),
+                stats.invoked,
                 latencies.len(),
-                told(50),
-                told(100)
+                latency_at(50),
+                latency_at(100)
             )?;
         }
-        page.write_str("</table>")
+        html.write_str("</table>")
     }
 
-    fn write_logs(&self, page: &mut String) -> std::fmt::Result {
-        page.write_str(
-            "<h2>What the nodes said</h2><p class='faint'>Times are those of the nodes, whose \
-             clocks may have been wrong.</p>",
+    fn write_logs(&self, html: &mut String) -> std::fmt::Result {
+        html.write_str(
+            "<h2>Node logs</h2><p class='faint'>Times come from each node's own clock, which a \
+             fault may have skewed.</p>",
         )?;
         for log in &self.logs {
             write!(
-                page,
+                html,
                 "<details><summary>{}</summary><pre>",
                 Escaped(&log.node)
             )?;
             if log.omitted > 0 {
-                writeln!(page, "... {} lines before", log.omitted)?;
+                writeln!(html, "... {} earlier lines omitted", log.omitted)?;
             }
             for line in &log.lines {
-                writeln!(page, "{}", Escaped(line))?;
+                writeln!(html, "{}", Escaped(line))?;
             }
-            page.write_str("</pre></details>")?;
+            html.write_str("</pre></details>")?;
         }
         Ok(())
     }

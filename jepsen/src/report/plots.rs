@@ -1,22 +1,25 @@
-//! Latency and rate over time.
+//! Draws the latency and throughput charts of the HTML report.
 
 use quorate_checkers::history::Micros;
 
-use super::chart::{Chart, TOP};
-use super::figures::{Figures, percentile};
+use super::chart::{Chart, MARGIN_TOP};
+use super::metrics::{Metrics, percentile};
 
 const HEIGHT: f64 = 220.0;
-/// The axis of latencies: from a tenth of a millisecond to a hundred seconds.
-const SHORTEST: f64 = 100.0;
-const DECADES: f64 = 6.0;
+/// The latency axis is logarithmic, from 0.1 ms to 100 s.
+const MIN_LATENCY_US: f64 = 100.0;
+const LATENCY_DECADES: f64 = 6.0;
 
-pub(super) fn latency(figures: &Figures<'_>) -> Chart {
-    let title = "Latency of what was granted: median, and 99th percentile dashed";
-    let mut chart = Chart::new(title, 0..figures.end, HEIGHT);
-    chart.shade(figures.faults);
+pub(super) fn latency(metrics: &Metrics<'_>) -> Chart {
+    let title = "Latency of successful operations: median (solid) and 99th percentile (dashed)";
+    let mut chart = Chart::new(title, 0..metrics.end, HEIGHT);
+    chart.shade_faults(metrics.faults);
     let y = |latency: Micros| {
-        let decades = (latency as f64 / SHORTEST).max(1.0).log10().min(DECADES);
-        TOP + HEIGHT * (1.0 - decades / DECADES)
+        let decades = (latency as f64 / MIN_LATENCY_US)
+            .max(1.0)
+            .log10()
+            .min(LATENCY_DECADES);
+        MARGIN_TOP + HEIGHT * (1.0 - decades / LATENCY_DECADES)
     };
     for (latency, name) in [
         (100, "0.1 ms"),
@@ -26,83 +29,87 @@ pub(super) fn latency(figures: &Figures<'_>) -> Chart {
         (1_000_000, "1 s"),
         (10_000_000, "10 s"),
     ] {
-        chart.level(y(latency), name);
+        chart.grid_line(y(latency), name);
     }
-    for (sort, parts) in &figures.latencies {
-        let colour = *sort as usize;
+    for (kind, buckets) in &metrics.latencies {
+        let colour = *kind as usize;
         for (percent, class) in [(99, "thin"), (50, "")] {
-            let points = parts.iter().enumerate().map(|(part, latencies)| {
+            let points = buckets.iter().enumerate().map(|(bucket, latencies)| {
                 let mut latencies = latencies.clone();
                 latencies.sort_unstable();
                 let latency = percentile(&latencies, percent)?;
-                Some((chart.x(figures.time_of(part)), y(latency)))
+                Some((chart.x(metrics.bucket_midpoint(bucket)), y(latency)))
             });
-            let line = line(points);
-            chart.add(format_args!("<path class='s{colour} {class}' d='{line}'/>"));
+            let path = path_data(points);
+            chart.add(format_args!("<path class='s{colour} {class}' d='{path}'/>"));
         }
     }
-    let sorts = figures.latencies.keys();
-    let names = sorts.map(|sort| (*sort as usize, sort.name()));
-    legend(&mut chart, &names.collect::<Vec<_>>());
+    let kinds = metrics.latencies.keys();
+    let names = kinds.map(|kind| (*kind as usize, kind.name()));
+    draw_legend(&mut chart, &names.collect::<Vec<_>>());
     chart
 }
 
-pub(super) fn rate(figures: &Figures<'_>) -> Chart {
-    let mut chart = Chart::new(
-        "Operations and messages in a second",
-        0..figures.end,
-        HEIGHT,
-    );
-    chart.shade(figures.faults);
-    let lines = [
-        (2, "operations done", &figures.done),
-        (1, "failed or left open", &figures.failed),
-        (0, "messages received", &figures.received),
+pub(super) fn rate(metrics: &Metrics<'_>) -> Chart {
+    let mut chart = Chart::new("Operations and messages per second", 0..metrics.end, HEIGHT);
+    chart.shade_faults(metrics.faults);
+    let series = [
+        (2, "operations ok", &metrics.succeeded),
+        (1, "failed or indeterminate", &metrics.failed),
+        (0, "messages received", &metrics.received),
     ];
-    let a_second = |count: u64| count as f64 / figures.seconds_a_part();
-    let counts = lines.iter().flat_map(|(_, _, counts)| counts.iter());
-    let most = counts.map(|count| a_second(*count)).fold(1.0, f64::max);
-    let steps = (0..9).flat_map(|zeros| [1.0, 2.0, 5.0].map(|step| step * 10_f64.powi(zeros)));
-    let step = steps.into_iter().find(|step| most / step <= 6.0);
-    let step = step.unwrap_or(most);
-    let y = |rate: f64| TOP + HEIGHT * (1.0 - rate / most);
-    for mark in 0..=(most / step) as u64 {
-        let rate = mark as f64 * step;
-        chart.level(y(rate), &rate.to_string());
+    let per_second = |count: u64| count as f64 / metrics.bucket_seconds();
+    let counts = series.iter().flat_map(|(_, _, counts)| counts.iter());
+    let max_rate = counts.map(|count| per_second(*count)).fold(1.0, f64::max);
+    let tick_intervals = (0..9)
+        .flat_map(|exponent| [1.0, 2.0, 5.0].map(|interval| interval * 10_f64.powi(exponent)));
+    let interval = tick_intervals
+        .into_iter()
+        .find(|interval| max_rate / interval <= 6.0);
+    let interval = interval.unwrap_or(max_rate);
+    let y = |rate: f64| MARGIN_TOP + HEIGHT * (1.0 - rate / max_rate);
+    for tick in 0..=(max_rate / interval) as u64 {
+        let rate = tick as f64 * interval;
+        chart.grid_line(y(rate), &rate.to_string());
     }
-    for (colour, _, counts) in &lines {
+    for (colour, _, counts) in &series {
         let points = counts.iter().enumerate();
-        let points =
-            points.map(|(part, count)| Some((chart.x(figures.time_of(part)), y(a_second(*count)))));
-        let line = line(points);
-        chart.add(format_args!("<path class='s{colour}' d='{line}'/>"));
+        let points = points.map(|(bucket, count)| {
+            Some((
+                chart.x(metrics.bucket_midpoint(bucket)),
+                y(per_second(*count)),
+            ))
+        });
+        let path = path_data(points);
+        chart.add(format_args!("<path class='s{colour}' d='{path}'/>"));
     }
-    legend(&mut chart, &lines.map(|(colour, name, _)| (colour, name)));
+    draw_legend(&mut chart, &series.map(|(colour, name, _)| (colour, name)));
     chart
 }
 
-/// Broken where there is nothing.
-fn line(points: impl Iterator<Item = Option<(f64, f64)>>) -> String {
-    let mut line = String::new();
-    let mut is_drawn = false;
+/// Returns SVG path data for a line through `points`, with a gap at each `None`.
+fn path_data(points: impl Iterator<Item = Option<(f64, f64)>>) -> String {
+    let mut path = String::new();
+    let mut in_segment = false;
     for point in points {
         if let Some((x, y)) = point {
-            // A point alone is a dot as wide as the line.
-            let step = if is_drawn { "L" } else { "M" };
-            line += &format!("{step}{x:.1} {y:.1}");
-            if !is_drawn {
-                line += "h.1";
+            // Each segment starts with a tiny stroke (`h.1`), so that an isolated point is visible.
+            let command = if in_segment { "L" } else { "M" };
+            path += &format!("{command}{x:.1} {y:.1}");
+            if !in_segment {
+                path += "h.1";
             }
         }
-        is_drawn = point.is_some();
+        in_segment = point.is_some();
     }
-    line
+    path
 }
 
-fn legend(chart: &mut Chart, names: &[(usize, &str)]) {
+/// Draws a legend from pairs of colour index and series name.
+fn draw_legend(chart: &mut Chart, names: &[(usize, &str)]) {
     let mut x = 100.0;
     for (colour, name) in names {
-        let y = TOP + 12.0;
+        let y = MARGIN_TOP + 12.0;
         chart.add(format_args!(
             "<rect class='f{colour}' x='{x}' y='{:.1}' width='10' height='10'/>\
              <text x='{}' y='{y:.1}'>{name}</text>",

@@ -1,15 +1,16 @@
-//! How pages and pictures look, by day and by night.
+//! CSS for the HTML report and its SVG charts, with light and dark themes.
 
-/// Colours that can be told apart by most eyes, on both grounds.
+/// Colour variables. The series colours `--c0` to `--c5` are distinguishable in both themes.
 pub(super) const COLOURS: &str = "
-:root{--ground:#fff;--text:#1c2127;--faint:#68707a;--line:#d9dde2;--panel:#f5f6f8;
+:root{--background:#fff;--text:#1c2127;--faint:#68707a;--line:#d9dde2;--panel:#f5f6f8;
 --c0:#2563ae;--c1:#c2571a;--c2:#2c8a57;--c3:#8b4fa8;--c4:#b08900;--c5:#4b8c9e;
 --fault:#e5484d;--good:#23834f;--bad:#c8303a;--open:#9a6a00}
-@media(prefers-color-scheme:dark){:root{--ground:#15181c;--text:#e4e7eb;--faint:#98a1ab;
+@media(prefers-color-scheme:dark){:root{--background:#15181c;--text:#e4e7eb;--faint:#98a1ab;
 --line:#343a42;--panel:#1e2227;--c0:#6aa5ea;--c1:#ef8f52;--c2:#5fc48c;--c3:#c48be0;--c4:#dcb53c;
 --c5:#7fc3d6;--fault:#ff6b70;--good:#5fc48c;--bad:#ff7b82;--open:#dcb53c}}";
 
-pub(super) const PICTURE: &str = "
+/// Chart styles. The classes `sN` and `fN` stroke and fill with series colour N.
+pub(super) const CHART: &str = "
 svg{font:12px system-ui,sans-serif}
 svg text{fill:var(--text)}svg .faint{fill:var(--faint)}
 svg .grid{stroke:var(--line);stroke-width:1}
@@ -25,7 +26,7 @@ svg .good{fill:var(--good)}svg .bad{fill:var(--bad)}svg .open{fill:var(--open)}
 svg .idle{fill:var(--line)}";
 
 pub(super) const PAGE: &str = "
-body{margin:0 auto;max-width:1080px;padding:24px;background:var(--ground);color:var(--text);
+body{margin:0 auto;max-width:1080px;padding:24px;background:var(--background);color:var(--text);
 font:15px/1.5 system-ui,sans-serif}
 h1{font-size:26px;margin:0 0 4px}h2{font-size:18px;margin:32px 0 8px}
 p{margin:6px 0}.faint{color:var(--faint)}code{font:13px ui-monospace,monospace}

@@ -1,34 +1,34 @@
-//! Text in pages and pictures.
+//! Text formatting for the HTML report and its SVG charts.
 
 use std::fmt::{self, Display, Write};
 
 use quorate_checkers::history::Micros;
 
-/// Whatever it has in it, it stays text.
+/// Displays a value with HTML and XML special characters escaped.
 pub(super) struct Escaped<T>(pub(super) T);
 
 impl<T: Display> Display for Escaped<T> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for letter in self.0.to_string().chars() {
-            match letter {
+        for character in self.0.to_string().chars() {
+            match character {
                 '&' => formatter.write_str("&amp;")?,
                 '<' => formatter.write_str("&lt;")?,
                 '>' => formatter.write_str("&gt;")?,
                 '"' => formatter.write_str("&quot;")?,
                 '\'' => formatter.write_str("&#39;")?,
-                // No picture may have them, not even as references.
-                letter if letter.is_control() && letter != '\n' => {
+                // XML forbids most control characters, even as character references.
+                character if character.is_control() && character != '\n' => {
                     formatter.write_char('\u{fffd}')?;
                 }
-                letter => formatter.write_char(letter)?,
+                character => formatter.write_char(character)?,
             }
         }
         Ok(())
     }
 }
 
-pub(super) fn seconds(at: Micros) -> String {
-    format!("{:.3} s", at as f64 / 1e6)
+pub(super) fn format_seconds(micros: Micros) -> String {
+    format!("{:.3} s", micros as f64 / 1e6)
 }
 
 #[cfg(test)]
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_becomes_a_tag() {
+    fn markup_and_control_characters_are_escaped() {
         let hostile = "<script>'&\"\u{7}";
         let expected = "&lt;script&gt;&#39;&amp;&quot;\u{fffd}";
         assert_eq!(Escaped(hostile).to_string(), expected);

@@ -1,72 +1,80 @@
-//! The tale of the first thing that was wrong, as a picture: a lane for each who was in it.
+//! Draws the events around a property violation as a timeline chart, with one lane per client or
+//! node. Operations are bars and instantaneous events are dots.
 
 use quorate_checkers::history::Entry;
-use quorate_checkers::promises::Violation;
-use quorate_checkers::story::IndexedHistory;
+use quorate_checkers::indexed::IndexedHistory;
+use quorate_checkers::properties::Violation;
 
-use super::chart::{Chart, TOP};
-use super::tale::{AFTER, BEFORE, Outcome, tell};
-use super::text::{Escaped, seconds};
+use super::chart::{Chart, MARGIN_TOP};
+use super::counterexample::{CONTEXT_AFTER, CONTEXT_BEFORE, Outcome, relevant_events};
+use super::text::{Escaped, format_seconds};
 
-const LANE: f64 = 26.0;
+const LANE_HEIGHT: f64 = 26.0;
 
-pub(super) fn draw(entries: &[Entry], story: &IndexedHistory, violation: &Violation) -> Chart {
-    let deeds = tell(entries, story, violation);
+pub(super) fn draw(entries: &[Entry], history: &IndexedHistory, violation: &Violation) -> Chart {
+    let events = relevant_events(entries, history, violation);
     let mut lanes: Vec<&str> = Vec::new();
-    for deed in &deeds {
-        if !lanes.contains(&deed.who.as_str()) {
-            lanes.push(&deed.who);
+    for event in &events {
+        if !lanes.contains(&event.actor.as_str()) {
+            lanes.push(&event.actor);
         }
     }
-    let first = deeds
+    let start = events
         .iter()
-        .map(|deed| deed.from)
+        .map(|event| event.start)
         .min()
         .unwrap_or(violation.span.start);
-    let first = first.max(violation.span.start.saturating_sub(BEFORE));
-    let last = deeds
+    let start = start.max(violation.span.start.saturating_sub(CONTEXT_BEFORE));
+    let end = events
         .iter()
-        .filter_map(|deed| deed.to)
+        .filter_map(|event| event.end)
         .max()
-        .unwrap_or(first);
-    let last = last.min(violation.span.end + AFTER).max(first + 1_000);
-    let height = LANE * lanes.len().max(1) as f64;
-    let mut chart = Chart::new("Around the first counterexample", first..last, height);
-    chart.shade(&story.faults);
-    for (lane, who) in lanes.iter().enumerate() {
-        // There is little room.
-        let name = match who.split_once(" on ") {
+        .unwrap_or(start);
+    let end = end
+        .min(violation.span.end + CONTEXT_AFTER)
+        .max(start + 1_000);
+    let height = LANE_HEIGHT * lanes.len().max(1) as f64;
+    let mut chart = Chart::new("Around the first counterexample", start..end, height);
+    chart.shade_faults(&history.faults);
+    for (lane, actor) in lanes.iter().enumerate() {
+        // Truncate the label to fit the left margin.
+        let name = match actor.split_once(" on ") {
             Some((client, node)) => format!("{client:.9} {node}"),
-            None => format!("{who:.14}"),
+            None => format!("{actor:.14}"),
         };
-        chart.level(TOP + LANE * (lane as f64 + 0.5), &name);
+        chart.grid_line(MARGIN_TOP + LANE_HEIGHT * (lane as f64 + 0.5), &name);
     }
-    for deed in &deeds {
+    for event in &events {
         let lane = lanes
             .iter()
-            .position(|who| *who == deed.who)
+            .position(|actor| *actor == event.actor)
             .unwrap_or_default();
-        let y = TOP + LANE * lane as f64;
-        let (x, to) = (chart.x(deed.from), chart.x(deed.to.unwrap_or(last)));
-        let class = match deed.outcome {
-            Outcome::Done => "good",
+        let y = MARGIN_TOP + LANE_HEIGHT * lane as f64;
+        let (x, end_x) = (chart.x(event.start), chart.x(event.end.unwrap_or(end)));
+        let class = match event.outcome {
+            Outcome::Succeeded => "good",
             Outcome::Failed => "bad",
-            Outcome::Open => "open",
-            Outcome::Moment => "f0",
+            Outcome::Indeterminate => "open",
+            Outcome::Instant => "f0",
         };
-        let tale = format!("{}: {} {}", seconds(deed.from), deed.who, deed.what);
-        let tale = Escaped(tale);
-        match deed.outcome {
-            Outcome::Moment => chart.add(format_args!(
-                "<circle class='{class}' cx='{x:.1}' cy='{:.1}' r='4'><title>{tale}</title></circle>",
-                y + LANE / 2.0
+        let tooltip = format!(
+            "{}: {} {}",
+            format_seconds(event.start),
+            event.actor,
+            event.description
+        );
+        let tooltip = Escaped(tooltip);
+        match event.outcome {
+            Outcome::Instant => chart.add(format_args!(
+                "<circle class='{class}' cx='{x:.1}' cy='{:.1}' r='4'><title>{tooltip}</title></circle>",
+                y + LANE_HEIGHT / 2.0
             )),
             _ => chart.add(format_args!(
                 "<rect class='{class}' fill-opacity='.75' x='{x:.1}' y='{:.1}' width='{:.1}' \
-                 height='{}' rx='2'><title>{tale}</title></rect>",
+                 height='{}' rx='2'><title>{tooltip}</title></rect>",
                 y + 5.0,
-                (to - x).max(3.0),
-                LANE - 10.0
+                (end_x - x).max(3.0),
+                LANE_HEIGHT - 10.0
             )),
         }
     }

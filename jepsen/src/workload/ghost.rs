@@ -1,20 +1,21 @@
-//! Is anything left of those who are gone?
+//! The `ghost` workload: clients with several subscriptions repeatedly disconnect and reconnect to
+//! random nodes. Tests that no stale routes or client entries remain.
 
-use crate::plan::{Deed, Draft};
+use crate::plan::{Op, ScriptBuilder};
 
-pub(super) fn draft(draft: &mut Draft<'_>) {
-    let replicants = u64::from(draft.settings.replicants);
-    let clients = draft.share(100, 2);
-    for number in 0..clients {
-        let script = draft.client("visitor");
-        for filter in 0..5 {
-            script.wants(format!("ghost/{number}/{filter}"), 1);
+pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let replicants = u64::from(builder.settings.replicants);
+    let clients = builder.client_share(100, 2);
+    for index in 0..clients {
+        let script = builder.add_client("client");
+        for filter_index in 0..5 {
+            script.subscribe(format!("ghost/{index}/{filter_index}"), 1);
         }
-        let often = (f64::from(draft.rate) / f64::from(clients)).min(0.5);
-        draft.steps(often, |rng| Deed::Leave {
-            politely: rng.percent(50),
-            for_ms: rng.below(1_500),
-            to: Some(rng.below(replicants) as u32),
+        let disconnect_rate = (f64::from(builder.rate) / f64::from(clients)).min(0.5);
+        builder.add_steps(disconnect_rate, |rng| Op::Disconnect {
+            graceful: rng.percent(50),
+            offline_ms: rng.below(1_500),
+            next_replicant: Some(rng.below(replicants) as u32),
         });
     }
 }

@@ -1,4 +1,8 @@
-//! What clients do, a file a workload. To add one, write its file and name it here.
+//! Workloads: generators of client scripts, each designed to exercise one area of the broker. All
+//! properties are checked whichever workload runs.
+//!
+//! Each submodule implements the `--workload` value of the same name. To add one, write its module
+//! and list it in `WORKLOADS`.
 
 mod ghost;
 mod order;
@@ -15,142 +19,148 @@ mod will;
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use quorate_checkers::rng::Rng;
 
-use crate::plan::{Deed, Draft, Settings, Wanted};
+use crate::plan::{Op, ScriptBuilder, Settings, Subscription};
 
 struct Workload {
     name: &'static str,
-    about: &'static str,
-    draft: fn(&mut Draft<'_>),
+    help: &'static str,
+    generate: fn(&mut ScriptBuilder<'_>),
 }
 
-const ALL: &[Workload] = &[
+const WORKLOADS: &[Workload] = &[
     Workload {
         name: "subscribe",
-        about: "subscriptions come and go while others publish to them",
-        draft: subscribe::draft,
+        help: "clients subscribe and unsubscribe while others publish",
+        generate: subscribe::generate,
     },
     Workload {
         name: "qos",
-        about: "messages of every QoS, to subscribers that stay and such that come back",
-        draft: qos::draft,
+        help: "messages at every QoS, to clean and persistent sessions",
+        generate: qos::generate,
     },
     Workload {
         name: "session",
-        about: "sessions that last, whose clients are away, or hop from node to node",
-        draft: session::draft,
+        help: "persistent sessions whose clients go offline or move between nodes",
+        generate: session::generate,
     },
     Workload {
         name: "order",
-        about: "bursts to few topics",
-        draft: order::draft,
+        help: "bursts of messages to a few topics",
+        generate: order::generate,
     },
     Workload {
         name: "owner",
-        about: "clients that move from node to node without leaving",
-        draft: owner::draft,
+        help: "session takeovers that leave the old connection open",
+        generate: owner::generate,
     },
     Workload {
         name: "register",
-        about: "retained messages are written and read everywhere",
-        draft: register::draft,
+        help: "writes and reads of retained messages on all nodes",
+        generate: register::generate,
     },
     Workload {
         name: "retained",
-        about: "many publish to the same retained topics",
-        draft: retained::draft,
+        help: "concurrent retained publishes to the same topics",
+        generate: retained::generate,
     },
     Workload {
         name: "shared",
-        about: "groups share their messages",
-        draft: shared::draft,
+        help: "shared subscriptions",
+        generate: shared::generate,
     },
     Workload {
         name: "will",
-        about: "clients are gone, with a goodbye or without",
-        draft: will::draft,
+        help: "clients with wills disconnect, gracefully or abruptly",
+        generate: will::generate,
     },
     Workload {
         name: "prefix",
-        about: "the replicated state changes all the time",
-        draft: prefix::draft,
+        help: "subscription churn that constantly changes the replicated state",
+        generate: prefix::generate,
     },
     Workload {
         name: "ghost",
-        about: "clients with many subscriptions come and go",
-        draft: ghost::draft,
+        help: "clients with several subscriptions repeatedly disconnect and reconnect",
+        generate: ghost::generate,
     },
 ];
 
-/// Of each workload. With fewer, groups have one member, and nobody writes where another one does.
-const LEAST_CLIENTS: u32 = 6;
+/// With fewer clients, shared subscriptions would have a single member and publishers would not
+/// contend for topics.
+const MIN_CLIENTS_PER_WORKLOAD: u32 = 6;
 
-const FIRST: &str = "qos";
+const ALWAYS_IN_MIXED: &str = "qos";
 const MIXED: &str = "mixed";
-const EVERY: &str = "all";
+const ALL: &str = "all";
 
-pub(crate) fn names() -> PossibleValuesParser {
-    let names = ALL.iter().map(|workload| (workload.name, workload.about));
-    let several = [
-        (MIXED, "qos and two others at once, drawn from the seed"),
-        (EVERY, "all of them at once"),
+/// The parser for `--workload`, with help for each value.
+pub(crate) fn value_parser() -> PossibleValuesParser {
+    let names = WORKLOADS
+        .iter()
+        .map(|workload| (workload.name, workload.help));
+    let combinations = [
+        (MIXED, "qos and two other workloads chosen by the seed"),
+        (ALL, "all workloads at once"),
     ];
-    let values = names.chain(several);
-    let values = values.map(|(name, about)| PossibleValue::new(name).help(about));
+    let values = names.chain(combinations);
+    let values = values.map(|(name, help)| PossibleValue::new(name).help(help));
     values.collect::<Vec<_>>().into()
 }
 
-fn choose(settings: &Settings) -> Vec<&'static Workload> {
+fn select(settings: &Settings) -> Vec<&'static Workload> {
     let is_named = |workload: &&Workload, name: &str| workload.name == name;
     match settings.workload.as_str() {
-        EVERY => ALL.iter().collect(),
+        ALL => WORKLOADS.iter().collect(),
         MIXED => {
-            // What everybody asks of a broker first is always among them.
-            let (first, mut others): (Vec<&Workload>, Vec<&Workload>) =
-                ALL.iter().partition(|workload| is_named(workload, FIRST));
+            // Always include `qos`, because message delivery is the most basic guarantee.
+            let (required, mut others): (Vec<&Workload>, Vec<&Workload>) = WORKLOADS
+                .iter()
+                .partition(|workload| is_named(workload, ALWAYS_IN_MIXED));
             Rng::derive(settings.seed, &[3]).shuffle(&mut others);
-            first.into_iter().chain(others).take(3).collect()
+            required.into_iter().chain(others).take(3).collect()
         }
-        one => ALL
+        name => WORKLOADS
             .iter()
-            .filter(|workload| is_named(workload, one))
+            .filter(|workload| is_named(workload, name))
             .collect(),
     }
 }
 
-/// The workload by its name, and what that stands for if it is several.
-pub(crate) fn told(settings: &Settings) -> String {
-    let chosen: Vec<&str> = choose(settings)
+/// The workload's name, followed by its components if it combines several.
+pub(crate) fn describe(settings: &Settings) -> String {
+    let selected: Vec<&str> = select(settings)
         .iter()
         .map(|workload| workload.name)
         .collect();
-    match chosen[..] {
+    match selected[..] {
         [only] => only.to_owned(),
-        _ => format!("{} ({})", settings.workload, chosen.join(", ")),
+        _ => format!("{} ({})", settings.workload, selected.join(", ")),
     }
 }
 
-pub(crate) fn draft(draft: &mut Draft<'_>) {
-    let chosen = choose(draft.settings);
-    let count = chosen.len() as u32;
-    draft.clients = (draft.clients / count).max(LEAST_CLIENTS);
-    draft.rate = (draft.rate / count).max(1);
-    for workload in chosen {
-        (workload.draft)(draft);
+/// Generates the scripts of the selected workloads, which share the clients and the rate equally.
+pub(crate) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let selected = select(builder.settings);
+    let count = selected.len() as u32;
+    builder.clients = (builder.clients / count).max(MIN_CLIENTS_PER_WORKLOAD);
+    builder.rate = (builder.rate / count).max(1);
+    for workload in selected {
+        (workload.generate)(builder);
     }
-    add_ticker(draft);
+    add_ticker(builder);
 }
 
-/// Has the nodes agree on something every second, also where no workload does: else a disk that is
-/// slow, or a clock that is wrong, would not be seen.
-fn add_ticker(draft: &mut Draft<'_>) {
-    draft.client("ticker");
+/// Adds a client that changes the replicated state about once a second. Without it, a slow disk or
+/// a skewed clock could go unnoticed under workloads that write nothing.
+fn add_ticker(builder: &mut ScriptBuilder<'_>) {
+    builder.add_client("ticker");
     let mut is_subscribed = false;
-    draft.steps(1.0, |_| {
+    builder.add_steps(1.0, |_| {
         let filter = "tick".to_owned();
         is_subscribed = !is_subscribed;
         match is_subscribed {
-            true => Deed::Subscribe(Wanted { filter, qos: 0 }),
-            false => Deed::Unsubscribe { filter },
+            true => Op::Subscribe(Subscription { filter, qos: 0 }),
+            false => Op::Unsubscribe { filter },
         }
     });
 }

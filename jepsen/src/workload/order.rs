@@ -1,21 +1,22 @@
-//! Does anything overtake?
+//! The `order` workload: publishers send bursts to two topics. Tests that subscribers receive each
+//! publisher's messages in order.
 
-use crate::plan::{Deed, Draft};
+use crate::plan::{Op, ScriptBuilder};
 
-pub(super) fn draft(draft: &mut Draft<'_>) {
-    let speakers = draft.share(30, 1);
-    for number in 0..speakers {
-        draft.client("counter");
-        draft.bursts(f64::from(draft.rate) / f64::from(speakers), 5, |rng| {
-            Deed::Publish {
-                topic: format!("order/{}", number % 2),
+pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let publishers = builder.client_share(30, 1);
+    for index in 0..publishers {
+        builder.add_client("pub");
+        builder.add_bursts(f64::from(builder.rate) / f64::from(publishers), 5, |rng| {
+            Op::Publish {
+                topic: format!("order/{}", index % 2),
                 qos: *rng.pick(&[0, 1, 1, 2]),
                 retain: false,
             }
         });
     }
-    for _ in 0..draft.share(70, 1) {
-        let filter = *draft.rng.pick(&["order/#", "order/+", "order/0"]);
-        draft.client("scribe").wants(filter, 2);
+    for _ in 0..builder.client_share(70, 1) {
+        let filter = *builder.rng.pick(&["order/#", "order/+", "order/0"]);
+        builder.add_client("sub").subscribe(filter, 2);
     }
 }

@@ -1,22 +1,27 @@
-//! Is a client served on one connection alone?
+//! The `owner` workload: clients take over their own sessions from other nodes while keeping the
+//! old connections open. Tests that only a client's newest connection is served.
 
-use crate::plan::{Deed, Draft};
+use crate::plan::{Op, ScriptBuilder};
 
-pub(super) fn draft(draft: &mut Draft<'_>) {
-    let roamers = draft.share(100, 1);
-    for _ in 0..roamers {
-        // It keeps its old connections open, which libraries do not.
-        draft.client("roamer").wants("owner/0", 1).is_lasting = true;
-        draft.steps(f64::from(draft.rate) / f64::from(roamers), |rng| {
-            Deed::Publish {
+pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let clients = builder.client_share(100, 1);
+    for _ in 0..clients {
+        // Persistent sessions use the hand-written MQTT driver, which can keep a superseded
+        // connection open.
+        builder
+            .add_client("client")
+            .subscribe("owner/0", 1)
+            .is_persistent = true;
+        builder.add_steps(f64::from(builder.rate) / f64::from(clients), |rng| {
+            Op::Publish {
                 topic: format!("owner/{}", rng.below(4)),
                 qos: 1,
                 retain: false,
             }
         });
-        let replicants = u64::from(draft.settings.replicants);
-        draft.steps(0.4, |rng| Deed::Move {
-            to: rng.below(replicants) as u32,
+        let replicants = u64::from(builder.settings.replicants);
+        builder.add_steps(0.4, |rng| Op::Takeover {
+            replicant: rng.below(replicants) as u32,
         });
     }
 }

@@ -1,21 +1,22 @@
-//! Does every node have the same state at the same revision?
+//! The `prefix` workload: clients constantly subscribe and unsubscribe, which changes the
+//! replicated state. Tests that all nodes have the same state at the same revision.
 
-use crate::plan::{Deed, Draft, Wanted};
+use crate::plan::{Op, ScriptBuilder, Subscription};
 
-pub(super) fn draft(draft: &mut Draft<'_>) {
-    let clients = draft.share(100, 1);
+pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let clients = builder.client_share(100, 1);
     for _ in 0..clients {
-        draft.client("changer");
-        let mut held = Vec::<String>::new();
-        draft.steps(f64::from(draft.rate) / f64::from(clients), |rng| {
-            if held.len() > 20 || !held.is_empty() && rng.percent(40) {
-                let filter = held.remove(rng.below(held.len() as u64) as usize);
-                return Deed::Unsubscribe { filter };
+        builder.add_client("sub");
+        let mut subscribed = Vec::<String>::new();
+        builder.add_steps(f64::from(builder.rate) / f64::from(clients), |rng| {
+            if subscribed.len() > 20 || !subscribed.is_empty() && rng.percent(40) {
+                let filter = subscribed.remove(rng.below(subscribed.len() as u64) as usize);
+                return Op::Unsubscribe { filter };
             }
             let filter = format!("prefix/{}/{}", rng.below(50), *rng.pick(&["+", "#", "a"]));
-            held.retain(|it| *it != filter);
-            held.push(filter.clone());
-            Deed::Subscribe(Wanted { filter, qos: 0 })
+            subscribed.retain(|existing| *existing != filter);
+            subscribed.push(filter.clone());
+            Op::Subscribe(Subscription { filter, qos: 0 })
         });
     }
 }

@@ -1,36 +1,40 @@
-//! Does everything arrive that was acknowledged, and what is to come once, once?
+//! The `qos` workload: clients publish at every QoS, and those with persistent sessions disconnect
+//! and resume. Tests that acknowledged messages arrive and that QoS 2 messages arrive exactly once.
 
-use crate::plan::{Deed, Draft};
+use crate::plan::{Op, ScriptBuilder};
 
-pub(super) fn draft(draft: &mut Draft<'_>) {
-    let speakers = draft.share(50, 1);
-    for number in 0..speakers {
-        let is_lasting = number % 3 == 2;
-        draft.client("teller").is_lasting = is_lasting;
-        draft.steps(f64::from(draft.rate) / f64::from(speakers), |rng| {
-            Deed::Publish {
+pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let publishers = builder.client_share(50, 1);
+    for index in 0..publishers {
+        let is_persistent = index % 3 == 2;
+        builder.add_client("pub").is_persistent = is_persistent;
+        builder.add_steps(f64::from(builder.rate) / f64::from(publishers), |rng| {
+            Op::Publish {
                 topic: format!("qos/{}", rng.below(4)),
                 qos: rng.below(3) as u8,
                 retain: false,
             }
         });
-        if is_lasting {
-            draft.steps(0.2, |rng| Deed::Leave {
-                politely: false,
-                for_ms: rng.below(500),
-                to: None,
+        if is_persistent {
+            builder.add_steps(0.2, |rng| Op::Disconnect {
+                graceful: false,
+                offline_ms: rng.below(500),
+                next_replicant: None,
             });
         }
     }
-    for number in 0..draft.share(50, 1) {
-        let is_lasting = number % 2 == 1;
-        let qos = draft.rng.between(1, 2) as u8;
-        draft.client("hearer").wants("qos/#", qos).is_lasting = is_lasting;
-        if is_lasting {
-            draft.steps(0.15, |rng| Deed::Leave {
-                politely: rng.percent(50),
-                for_ms: rng.below(2_000),
-                to: None,
+    for index in 0..builder.client_share(50, 1) {
+        let is_persistent = index % 2 == 1;
+        let qos = builder.rng.between(1, 2) as u8;
+        builder
+            .add_client("sub")
+            .subscribe("qos/#", qos)
+            .is_persistent = is_persistent;
+        if is_persistent {
+            builder.add_steps(0.15, |rng| Op::Disconnect {
+                graceful: rng.percent(50),
+                offline_ms: rng.below(2_000),
+                next_replicant: None,
             });
         }
     }

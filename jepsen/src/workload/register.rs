@@ -1,34 +1,36 @@
-//! Does a new subscriber get what was retained last, on whatever node?
+//! The `register` workload: treats each retained topic as a register that is written by publishing
+//! and read by subscribing. Tests that reads and writes are linearizable across nodes.
 
 use quorate_checkers::rng::Rng;
 
-use crate::plan::{Deed, Draft};
+use crate::plan::{Op, ScriptBuilder};
 
-/// A read says nothing if the topic is written meanwhile.
-const TOPICS: u64 = 20;
+/// Spreads the writes out, because a read that overlaps a write to its topic proves little.
+const TOPIC_COUNT: u64 = 20;
 
-pub(super) fn draft(draft: &mut Draft<'_>) {
-    let topic = |rng: &mut Rng| format!("register/{}", rng.below(TOPICS));
-    let writers = draft.share(30, 2);
+pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let random_topic = |rng: &mut Rng| format!("register/{}", rng.below(TOPIC_COUNT));
+    let writers = builder.client_share(30, 2);
     for _ in 0..writers {
-        draft.client("writer");
-        draft.steps(f64::from(draft.rate) * 0.15 / f64::from(writers), |rng| {
-            Deed::Publish {
-                topic: topic(rng),
+        builder.add_client("writer");
+        builder.add_steps(f64::from(builder.rate) * 0.15 / f64::from(writers), |rng| {
+            Op::Publish {
+                topic: random_topic(rng),
                 qos: 1,
                 retain: true,
             }
         });
     }
-    let readers = draft.share(70, 1);
+    let readers = builder.client_share(70, 1);
     for reader in 0..u64::from(readers) {
-        draft.client("reader");
-        // In turn: a topic can't be read again before the first answer is here.
-        let mut turn = reader;
-        draft.steps(f64::from(draft.rate) * 0.85 / f64::from(readers), |_| {
-            turn += 1;
-            Deed::Read {
-                topic: format!("register/{}", turn % TOPICS),
+        builder.add_client("reader");
+        // Read the topics round-robin: a client cannot read a topic again until its previous read
+        // completes.
+        let mut topic_index = reader;
+        builder.add_steps(f64::from(builder.rate) * 0.85 / f64::from(readers), |_| {
+            topic_index += 1;
+            Op::ReadRetained {
+                topic: format!("register/{}", topic_index % TOPIC_COUNT),
             }
         });
     }

@@ -1,20 +1,21 @@
-//! Do all nodes end up with the same retained messages?
+//! The `retained` workload: many clients publish retained messages to the same topics. Tests that
+//! all nodes converge on the same retained messages.
 
-use crate::plan::{Deed, Draft};
+use crate::plan::{Op, ScriptBuilder};
 
-pub(super) fn draft(draft: &mut Draft<'_>) {
-    let writers = draft.share(80, 1);
+pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let writers = builder.client_share(80, 1);
     for _ in 0..writers {
-        draft.client("keeper");
-        draft.steps(f64::from(draft.rate) / f64::from(writers), |rng| {
-            Deed::Publish {
+        builder.add_client("writer");
+        builder.add_steps(f64::from(builder.rate) / f64::from(writers), |rng| {
+            Op::Publish {
                 topic: format!("retained/{}", rng.below(20)),
                 qos: rng.below(3) as u8,
                 retain: true,
             }
         });
     }
-    for _ in 0..draft.share(20, 1) {
-        draft.client("watcher").wants("retained/#", 1);
+    for _ in 0..builder.client_share(20, 1) {
+        builder.add_client("sub").subscribe("retained/#", 1);
     }
 }

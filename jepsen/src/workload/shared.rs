@@ -1,32 +1,33 @@
-//! Does one member of a group get a message, and no other?
+//! The `shared` workload: two shared subscription groups, one with persistent and one with clean
+//! sessions. Tests that each message reaches exactly one member of each group.
 
-use crate::plan::{Deed, Draft};
+use crate::plan::{Op, ScriptBuilder};
 
-pub(super) fn draft(draft: &mut Draft<'_>) {
-    let speakers = draft.share(40, 1);
-    for _ in 0..speakers {
-        draft.client("giver");
-        draft.steps(f64::from(draft.rate) / f64::from(speakers), |rng| {
-            Deed::Publish {
+pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let publishers = builder.client_share(40, 1);
+    for _ in 0..publishers {
+        builder.add_client("pub");
+        builder.add_steps(f64::from(builder.rate) / f64::from(publishers), |rng| {
+            Op::Publish {
                 topic: format!("shared/{}", rng.below(4)),
                 qos: rng.between(1, 2) as u8,
                 retain: false,
             }
         });
     }
-    let replicants = u64::from(draft.settings.replicants);
-    for number in 0..draft.share(60, 2) {
-        let is_lasting = number % 3 > 0;
-        let group = if is_lasting { "blue" } else { "red" };
-        draft
-            .client("worker")
-            .wants(format!("$share/{group}/shared/#"), 2)
-            .is_lasting = is_lasting;
-        if number % 3 == 1 {
-            draft.steps(0.1, |rng| Deed::Leave {
-                politely: rng.percent(50),
-                for_ms: rng.below(3_000),
-                to: Some(rng.below(replicants) as u32),
+    let replicants = u64::from(builder.settings.replicants);
+    for index in 0..builder.client_share(60, 2) {
+        let is_persistent = index % 3 > 0;
+        let group = if is_persistent { "blue" } else { "red" };
+        builder
+            .add_client("worker")
+            .subscribe(format!("$share/{group}/shared/#"), 2)
+            .is_persistent = is_persistent;
+        if index % 3 == 1 {
+            builder.add_steps(0.1, |rng| Op::Disconnect {
+                graceful: rng.percent(50),
+                offline_ms: rng.below(3_000),
+                next_replicant: Some(rng.below(replicants) as u32),
             });
         }
     }

@@ -1,33 +1,35 @@
-//! Is a subscription known everywhere as soon as it is acknowledged?
+//! The `subscribe` workload: clients subscribe and unsubscribe while others publish. Tests that a
+//! subscription is effective on every node once its SUBACK has been sent.
 
-use crate::plan::{Deed, Draft, Wanted};
+use crate::plan::{Op, ScriptBuilder, Subscription};
 
-const TOPICS: u64 = 8;
+const TOPIC_COUNT: u64 = 8;
 
-pub(super) fn draft(draft: &mut Draft<'_>) {
-    let speakers = draft.share(40, 1);
-    for _ in 0..speakers {
-        draft.client("caller");
-        draft.steps(f64::from(draft.rate) * 0.8 / f64::from(speakers), |rng| {
-            Deed::Publish {
-                topic: format!("sub/{}", rng.below(TOPICS)),
+pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let publishers = builder.client_share(40, 1);
+    for _ in 0..publishers {
+        builder.add_client("pub");
+        builder.add_steps(
+            f64::from(builder.rate) * 0.8 / f64::from(publishers),
+            |rng| Op::Publish {
+                topic: format!("sub/{}", rng.below(TOPIC_COUNT)),
                 qos: rng.below(2) as u8,
                 retain: false,
-            }
-        });
+            },
+        );
     }
-    let listeners = draft.share(60, 1);
-    for _ in 0..listeners {
-        draft.client("joiner");
-        let mut current = None;
-        draft.steps(
-            f64::from(draft.rate) * 0.2 / f64::from(listeners),
-            |rng| match current.take() {
-                Some(filter) => Deed::Unsubscribe { filter },
+    let subscribers = builder.client_share(60, 1);
+    for _ in 0..subscribers {
+        builder.add_client("sub");
+        let mut current_filter = None;
+        builder.add_steps(
+            f64::from(builder.rate) * 0.2 / f64::from(subscribers),
+            |rng| match current_filter.take() {
+                Some(filter) => Op::Unsubscribe { filter },
                 None => {
-                    let filter = format!("sub/{}", rng.below(TOPICS));
-                    current = Some(filter.clone());
-                    Deed::Subscribe(Wanted { filter, qos: 1 })
+                    let filter = format!("sub/{}", rng.below(TOPIC_COUNT));
+                    current_filter = Some(filter.clone());
+                    Op::Subscribe(Subscription { filter, qos: 1 })
                 }
             },
         );

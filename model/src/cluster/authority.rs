@@ -1,17 +1,19 @@
-//! The cluster's own certificate authorities, known by ascending serials.
+//! The cluster's built-in certificate authority (CA), which signs node certificates. Successive CAs
+//! are identified by increasing serial numbers.
 
 use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Held by every core, so that any of them can issue certificates.
+/// A CA certificate and its private key. Replicated to every core, so that any core can issue node
+/// certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CertificateAuthority {
     pub certificate: Vec<u8>,
     pub key: SecretKey,
 }
 
-/// A private key, which is never shown.
+/// A private key, redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SecretKey(Vec<u8>);
 

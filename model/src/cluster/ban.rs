@@ -1,4 +1,4 @@
-//! Who may not connect.
+//! Bans, which stop an MQTT client ID, user name or IP address from connecting.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use crate::ids::Timestamp;
 use crate::limits::MAX_BAN_TEXT_BYTES;
 use crate::session::client_id::{ClientId, ClientIdError};
 
-/// In words: `client:ID`, `user:NAME` or `address:IP`.
+/// What a ban applies to. Parsed from and displayed as `client:ID`, `user:NAME` or `address:IP`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub enum BanSubject {
     Client(ClientId),
@@ -21,26 +21,26 @@ pub enum BanSubject {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Ban {
     pub reason: String,
-    /// None: until it is lifted.
+    /// When the ban expires. `None` means that it lasts until it is lifted.
     pub until: Option<Timestamp>,
 }
 
 impl Ban {
-    pub fn is_over(&self, now: Timestamp) -> bool {
+    pub fn has_expired(&self, now: Timestamp) -> bool {
         self.until.is_some_and(|until| until <= now)
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BanSubjectError {
-    #[error("write client:ID, user:NAME or address:IP")]
-    Kind,
+    #[error("expected client:ID, user:NAME or address:IP")]
+    UnknownKind,
     #[error(transparent)]
     Client(#[from] ClientIdError),
-    #[error("a user has a name")]
-    NoUser,
-    #[error("{text:?} is no IP address")]
-    Address { text: String },
+    #[error("the user name must not be empty")]
+    EmptyUser,
+    #[error("{text:?} is not a valid IP address")]
+    InvalidAddress { text: String },
 }
 
 impl fmt::Display for BanSubject {
@@ -60,21 +60,22 @@ impl FromStr for BanSubject {
     fn from_str(text: &str) -> Result<Self, BanSubjectError> {
         match text.split_once(':') {
             Some(("client", id)) => Ok(Self::Client(ClientId::new(id)?)),
-            Some(("user", "")) => Err(BanSubjectError::NoUser),
+            Some(("user", "")) => Err(BanSubjectError::EmptyUser),
             Some(("user", name)) => Ok(Self::User(name.to_owned())),
             Some(("address", text)) => {
                 let address = text.parse::<IpAddr>();
                 let text = text.to_owned();
-                let address = address.map_err(|_| BanSubjectError::Address { text })?;
-                // As connections show it, whichever way it was written.
+                let address = address.map_err(|_| BanSubjectError::InvalidAddress { text })?;
+                // Canonicalise, so that any spelling matches the address that connections report.
                 Ok(Self::Address(address.to_canonical().to_string()))
             }
-            _ => Err(BanSubjectError::Kind),
+            _ => Err(BanSubjectError::UnknownKind),
         }
     }
 }
 
 impl BanSubject {
+    /// The client ID, user name or address, without the `kind:` prefix.
     pub fn text(&self) -> &str {
         match self {
             Self::Client(client) => client.as_str(),
@@ -82,6 +83,7 @@ impl BanSubject {
         }
     }
 
+    /// A stable number for the variant, used in state digests.
     pub(crate) fn tag(&self) -> u64 {
         match self {
             Self::Client(_) => 0,
@@ -90,7 +92,7 @@ impl BanSubject {
         }
     }
 
-    /// A client id has its own bound of 65,535 bytes.
+    /// Client IDs are exempt: they have their own limit of 65,535 bytes.
     pub(crate) fn is_within_limits(&self) -> bool {
         matches!(self, Self::Client(_)) || self.text().len() <= MAX_BAN_TEXT_BYTES
     }
@@ -101,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_words_and_back() {
+    fn subject_parses_and_displays() {
         for text in [
             "client:a:b",
             "user:bob",
@@ -113,10 +115,10 @@ mod tests {
         let mapped: BanSubject = "address:::ffff:10.0.0.7".parse().unwrap();
         assert_eq!(mapped.to_string(), "address:10.0.0.7");
         for (text, error) in [
-            ("bob", BanSubjectError::Kind),
-            ("name:bob", BanSubjectError::Kind),
+            ("bob", BanSubjectError::UnknownKind),
+            ("name:bob", BanSubjectError::UnknownKind),
             ("client:", ClientIdError::Empty.into()),
-            ("user:", BanSubjectError::NoUser),
+            ("user:", BanSubjectError::EmptyUser),
         ] {
             assert_eq!(text.parse::<BanSubject>(), Err(error), "{text}");
         }

@@ -1,40 +1,42 @@
-//! A node that asks to become a member.
+//! A node that asks to join the cluster, and the credential that admits it.
 
 use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::cluster::member::{NODE_KEY_BYTES, Roles, attributes_beyond_limits};
+use crate::cluster::member::{NODE_KEY_BYTES, Roles, exceeded_attribute_limit};
 use crate::cluster::node_name::NodeName;
 use crate::ids::{NodeId, TokenId};
 
-/// What a node says of itself; the rest of a member is the cluster's to say.
+/// The attributes that a joining node reports about itself. The cluster assigns the remaining
+/// fields of its `Member` record.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Candidate {
     pub id: NodeId,
     pub name: NodeName,
     pub roles: Roles,
-    /// The public half of the key that its certificate is to be for.
+    /// The public key for which the node's certificate will be issued.
     pub key: [u8; NODE_KEY_BYTES],
     pub addresses: Vec<String>,
     pub version: String,
 }
 
-/// What lets a candidate in. The core that proposes it has seen the proof: the
-/// state holds no secret to check it by.
+/// How a candidate authenticated. The core that proposes the join has verified the proof; the
+/// replicated state holds no secret to verify it with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum JoinCredential {
+    /// A join token created by an operator.
     Token(TokenId),
-    /// The secret that is in the configuration of every node.
+    /// The shared secret in every node's configuration.
     Cookie,
-    /// Signed by an authority that the cluster trusts.
+    /// A certificate signed by a CA that the cluster trusts.
     Certificate,
 }
 
 impl Candidate {
-    /// Whether the free-form attributes keep to their bounds.
+    /// Whether the addresses and the version string are within their size limits.
     pub fn is_within_limits(&self) -> bool {
-        attributes_beyond_limits(&self.addresses, &self.version).is_none()
+        exceeded_attribute_limit(&self.addresses, &self.version).is_none()
     }
 }
 

@@ -1,4 +1,5 @@
-//! What happened to the membership, for the people who run the cluster.
+//! Membership events (joins, departures, token and CA changes), recorded in the cluster state as a
+//! history for operators.
 
 use std::fmt;
 
@@ -14,9 +15,9 @@ use crate::ids::{Incarnation, NodeId, Timestamp, TokenId};
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Event {
     pub time: Timestamp,
-    /// The node that asked for it, by its name at that time.
-    pub by: Option<NodeName>,
-    pub what: EventKind,
+    /// The node that requested the change, under the name it had at the time.
+    pub requested_by: Option<NodeName>,
+    pub kind: EventKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -30,7 +31,7 @@ pub enum EventKind {
         roles: Roles,
         admission: JoinCredential,
     },
-    /// A life began, or its addresses or version changed.
+    /// A new incarnation started, or the node's addresses or version changed.
     Up {
         node: NodeId,
         name: NodeName,
@@ -71,35 +72,35 @@ pub enum EventKind {
 impl fmt::Display for EventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Formed { name } => write!(f, "the cluster {name} was formed"),
+            Self::Formed { name } => write!(f, "cluster {name} was formed"),
             Self::Admitted {
                 name,
                 roles,
                 admission,
                 ..
-            } => write!(f, "{name} joined as {roles}, by {admission}"),
+            } => write!(f, "{name} joined as {roles} using {admission}"),
             Self::Up {
                 name,
                 incarnation,
                 addresses,
                 ..
             } => {
-                write!(f, "{name} is up in life {incarnation}")?;
+                write!(f, "{name} is up (incarnation {incarnation})")?;
                 match addresses.as_slice() {
                     [] => Ok(()),
-                    addresses => write!(f, ", at {}", addresses.join(", ")),
+                    addresses => write!(f, " at {}", addresses.join(", ")),
                 }
             }
             Self::Down {
                 name, incarnation, ..
-            } => write!(f, "{name} went down in life {incarnation}"),
-            Self::Leaving { name, .. } => write!(f, "{name} is to leave"),
+            } => write!(f, "{name} went down (incarnation {incarnation})"),
+            Self::Leaving { name, .. } => write!(f, "{name} is leaving"),
             Self::Removed { name, .. } => write!(f, "{name} was removed"),
             Self::VotersChanged { voters } => {
                 let voters: Vec<String> = voters.iter().map(NodeId::to_string).collect();
                 write!(f, "the voters are now {}", voters.join(", "))
             }
-            Self::TokenCreated { id, role } => write!(f, "token {id} was created, for {role}"),
+            Self::TokenCreated { id, role } => write!(f, "token {id} was created for role {role}"),
             Self::TokenRevoked { id } => write!(f, "token {id} was revoked"),
             Self::AuthorityAdded { serial } => {
                 write!(f, "certificate authority {serial} was added")
@@ -117,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_words() {
+    fn events_display_as_readable_text() {
         let node = NodeId::new(2);
         let name = || NodeName::new("core2@10.0.0.2").unwrap();
         let incarnation = Incarnation::new(3);
@@ -134,25 +135,25 @@ mod tests {
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };
         let id = TokenId::new(0xab);
-        for (event, words) in [
+        for (event, expected) in [
             (
                 EventKind::Formed {
                     name: ClusterName::new("plant").unwrap(),
                 },
-                "the cluster plant was formed",
+                "cluster plant was formed",
             ),
             (
                 admitted(Roles::Core, JoinCredential::Token(id)),
-                "core2@10.0.0.2 joined as core, by token 00000000000000ab",
+                "core2@10.0.0.2 joined as core using token 00000000000000ab",
             ),
             (
                 admitted(Roles::Replicant, JoinCredential::Cookie),
-                "core2@10.0.0.2 joined as replicant, by cookie",
+                "core2@10.0.0.2 joined as replicant using cookie",
             ),
-            (up(&[]), "core2@10.0.0.2 is up in life 3"),
+            (up(&[]), "core2@10.0.0.2 is up (incarnation 3)"),
             (
                 up(&["10.0.0.2:4370", "[::1]:4370"]),
-                "core2@10.0.0.2 is up in life 3, at 10.0.0.2:4370, [::1]:4370",
+                "core2@10.0.0.2 is up (incarnation 3) at 10.0.0.2:4370, [::1]:4370",
             ),
             (
                 EventKind::Down {
@@ -160,11 +161,11 @@ mod tests {
                     name: name(),
                     incarnation,
                 },
-                "core2@10.0.0.2 went down in life 3",
+                "core2@10.0.0.2 went down (incarnation 3)",
             ),
             (
                 EventKind::Leaving { node, name: name() },
-                "core2@10.0.0.2 is to leave",
+                "core2@10.0.0.2 is leaving",
             ),
             (
                 EventKind::Removed { node, name: name() },
@@ -181,7 +182,7 @@ mod tests {
                     id,
                     role: TokenRole::Replicant,
                 },
-                "token 00000000000000ab was created, for replicant",
+                "token 00000000000000ab was created for role replicant",
             ),
             (
                 EventKind::TokenRevoked { id },
@@ -196,7 +197,7 @@ mod tests {
                 "certificate authority 1 was removed",
             ),
         ] {
-            assert_eq!(event.to_string(), words);
+            assert_eq!(event.to_string(), expected);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the cluster knows of one node.
+//! A node's record in the cluster's member table: identity, roles, incarnation and liveness.
 
 use std::fmt;
 
@@ -17,23 +17,25 @@ pub struct Member {
     pub id: NodeId,
     pub name: NodeName,
     pub roles: Roles,
-    /// The public half of the key that it was admitted with. Whoever asks again for
-    /// that membership has to have the other half.
+    /// The public key that the node was admitted with. A repeated join request for this member must
+    /// prove possession of the private key.
     pub key: [u8; NODE_KEY_BYTES],
     pub addresses: Vec<String>,
     pub version: String,
-    /// When it may begin an election; every core has one of its own, and nobody
-    /// else any. It stays for as long as the node is a member.
+    /// Determines when this core may start an election. Unique among cores, `None` for other nodes,
+    /// and fixed for as long as the node is a member.
     pub election_slot: Option<u32>,
-    /// The latest life; what comes from an earlier one is refused.
+    /// The latest incarnation. Requests from earlier ones are rejected.
     pub incarnation: Incarnation,
     pub liveness: Liveness,
-    /// It is to leave, and there is no way back. A core keeps its vote until the
-    /// Raft group has taken it out of the voters, and is a member until then: a
-    /// group of two could not commit the end of one that had gone before.
+    /// The node is leaving the cluster; this cannot be undone. A core remains a member and keeps
+    /// voting until Raft has removed it from the voters: a group of two could not commit the
+    /// removal of a voter that had already gone.
     pub retiring: bool,
 }
 
+/// A core stores the cluster state as a Raft member; a replicant serves MQTT clients. One process
+/// can be both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Roles {
     Core,
@@ -44,7 +46,7 @@ pub enum Roles {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Liveness {
     Up,
-    /// Joined and not yet started, or its lease ran out at that time.
+    /// The node has joined but not yet started, or its lease has expired.
     Down {
         since: Timestamp,
     },
@@ -55,7 +57,7 @@ impl Roles {
         matches!(self, Self::Core | Self::Both)
     }
 
-    /// Whether it has clients.
+    /// Whether the node serves MQTT clients.
     pub const fn is_replicant(self) -> bool {
         matches!(self, Self::Replicant | Self::Both)
     }
@@ -66,24 +68,24 @@ impl Member {
         self.liveness == Liveness::Up
     }
 
-    /// Whether it is to have a vote in the Raft group, now or soon.
+    /// Whether this is a core that is not leaving, and so should be or become a Raft voter.
     pub fn is_staying_core(&self) -> bool {
         self.roles.is_core() && !self.retiring
     }
 
-    /// Whether the free-form attributes keep to their bounds.
+    /// Whether the addresses and the version string are within their size limits.
     pub fn is_within_limits(&self) -> bool {
-        attributes_beyond_limits(&self.addresses, &self.version).is_none()
+        exceeded_attribute_limit(&self.addresses, &self.version).is_none()
     }
 }
 
-/// What there is too much of, with its limit.
-pub(crate) fn attributes_beyond_limits(
+/// Returns the first size limit that a node's addresses or version exceed, and its value.
+pub(crate) fn exceeded_attribute_limit(
     addresses: &[String],
     version: &str,
 ) -> Option<(CommandLimit, usize)> {
     let longest = addresses.iter().map(String::len).max().unwrap_or(0);
-    let bounds = [
+    let checks = [
         (
             addresses.len(),
             CommandLimit::MemberAddresses,
@@ -96,8 +98,8 @@ pub(crate) fn attributes_beyond_limits(
             MAX_VERSION_BYTES,
         ),
     ];
-    let mut beyond = bounds.into_iter().filter(|(size, _, limit)| size > limit);
-    beyond.next().map(|(_, bound, limit)| (bound, limit))
+    let mut exceeded = checks.into_iter().filter(|(size, _, limit)| size > limit);
+    exceeded.next().map(|(_, kind, limit)| (kind, limit))
 }
 
 impl fmt::Display for Roles {

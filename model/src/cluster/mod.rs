@@ -1,4 +1,11 @@
-//! What makes a cluster that cluster.
+//! The cluster's identity, and the types that describe its membership.
+//!
+//! - `member`, `candidate`, `node_name`: nodes that are members or ask to join.
+//! - `token`, `authority`: join tokens and the cluster's certificate authorities.
+//! - `probe`: what cores exchange while bootstrapping a new cluster.
+//! - `event`: the membership history shown to operators.
+//! - `ban`: MQTT clients, users and addresses that may not connect.
+//! - `rules`: pure decision functions over these types.
 
 pub mod authority;
 pub mod ban;
@@ -20,20 +27,22 @@ use crate::limits::MAX_CLUSTER_NAME_BYTES;
 use crate::text::Text;
 use crate::validated_text::validated_text;
 
+/// The identity of a cluster, fixed when it is formed.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Cluster {
     pub id: ClusterId,
     pub name: ClusterName,
-    pub formed: Timestamp,
+    pub formed_at: Timestamp,
 }
 
-/// The configured name, which ends up in keys of discovery services.
+/// A validated cluster name. The character set is restricted because the name is used in the keys
+/// of discovery services.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(bytecheck(verify))]
 pub struct ClusterName(#[rkyv(with = Text)] Arc<str>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("a cluster name has 1 to {MAX_CLUSTER_NAME_BYTES} letters, digits, `_`, `-` or `.`")]
+#[error("a cluster name must be 1 to {MAX_CLUSTER_NAME_BYTES} letters, digits, `_`, `-` or `.`")]
 pub struct ClusterNameError;
 
 impl ClusterName {
@@ -59,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
+    fn validates_cluster_names() {
         assert_eq!(
             ClusterName::new("quorate-eu_1.x").unwrap().as_str(),
             "quorate-eu_1.x"

@@ -1,4 +1,4 @@
-//! `name@host`: what people call a node.
+//! Human-readable node names of the form `name@host`.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -14,20 +14,21 @@ const MAX_NAME_BYTES: usize = 64;
 const MAX_HOST_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
 
-/// A valid node name. Chosen once; the node id is the identity.
+/// A validated node name. It cannot change after joining, but a node's identity is its `NodeId`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(bytecheck(verify))]
 pub struct NodeName(#[rkyv(with = Text)] Arc<str>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NodeNameError {
-    #[error("a node name is name@host, like core1@10.0.0.1; the @ is missing")]
+    #[error("a node name must be name@host, such as core1@10.0.0.1; the @ is missing")]
     NoHost,
     #[error(
-        "the part before the @ of a node name has 1 to {MAX_NAME_BYTES} letters, digits, `_`, `-` or `.`"
+        "the part of a node name before the @ must be 1 to {MAX_NAME_BYTES} letters, digits, \
+`_`, `-` or `.`"
     )]
     BadName,
-    #[error("the part after the @ of a node name is an IP address or a domain name")]
+    #[error("the part of a node name after the @ must be an IP address or a domain name")]
     BadHost,
 }
 
@@ -75,9 +76,9 @@ fn host_is_valid(host: &str) -> bool {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    // All digits and dots, yet no address: a mistyped one, not a domain.
-    let is_number = host.bytes().all(|b| b.is_ascii_digit() || b == b'.');
-    host.len() <= MAX_HOST_BYTES && !is_number && host.split('.').all(label_is_valid)
+    // A host of only digits and dots that failed to parse is a mistyped IP address, not a domain.
+    let is_numeric = host.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+    host.len() <= MAX_HOST_BYTES && !is_numeric && host.split('.').all(label_is_valid)
 }
 
 validated_text!(NodeName, ArchivedNodeName, check);
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_hosts() {
+    fn validates_name_and_host() {
         for text in [
             "core1@10.0.0.1",
             "a@localhost",
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_bytes_are_refused() {
+    fn decoding_rejects_invalid_name() {
         let bytes = rkyv::to_bytes::<Error>(&NodeName(Arc::from("no host"))).unwrap();
         assert!(rkyv::from_bytes::<NodeName, Error>(&bytes).is_err());
     }

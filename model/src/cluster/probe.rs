@@ -1,4 +1,5 @@
-//! What a core says of itself to others that look for a cluster.
+//! Messages exchanged during bootstrap, when new cores probe each other to find an existing cluster
+//! or to agree on which of them (the founder) creates one.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -6,27 +7,28 @@ use crate::cluster::member::Roles;
 use crate::cluster::node_name::NodeName;
 use crate::ids::{ClusterId, NodeId};
 
-/// A node's word that it helps to form this cluster and no other. It is on the disk before
-/// anybody hears of it.
+/// A node's promise to help form this cluster and no other. It is persisted before any other node
+/// learns of it.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct BootstrapPromise {
-    /// Who is to form it, and gives this word to itself first.
+    /// The node that will create the cluster. It makes this promise itself before asking others.
     pub founder: NodeId,
     pub founder_name: NodeName,
     pub cluster: ClusterId,
 }
 
-/// A node as it answered.
+/// A node's bootstrap status, as reported in response to a probe.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProbeResponse {
     pub node: NodeId,
     pub name: NodeName,
     pub roles: Roles,
-    /// That it is in, or has begun to form.
+    /// The cluster that the node belongs to or has started to form.
     pub cluster: Option<ClusterId>,
-    /// It is on its way into a cluster that it has found.
+    /// The node is in the process of joining a cluster that it has found.
     pub is_joining: bool,
-    /// With how many cores it forms a cluster, if it does.
-    pub expects: Option<u16>,
+    /// The node's `cluster.bootstrap_expect`: how many cores it needs to form a cluster. `None` if
+    /// it only joins existing clusters.
+    pub expected_cores: Option<u16>,
     pub promise: Option<BootstrapPromise>,
 }

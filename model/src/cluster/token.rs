@@ -1,4 +1,5 @@
-//! What lets nodes join: created by an operator, shown by the node that joins.
+//! Join tokens: expiring credentials that an operator creates and a node presents to join the
+//! cluster.
 
 use std::fmt;
 
@@ -13,22 +14,21 @@ pub const TOKEN_KEY_BYTES: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Token {
     pub role: TokenRole,
-    /// The public half: whoever holds the other half holds the token, and no
-    /// core does.
+    /// The token's public key. The private key is the token's secret, which no core stores.
     pub key: [u8; TOKEN_KEY_BYTES],
     pub created: Timestamp,
     pub created_by: NodeId,
     pub expires: Timestamp,
-    /// The core that a core's token admitted; there is never a second one.
+    /// The node that a core token admitted. Core tokens are single-use.
     pub used_by: Option<NodeId>,
 }
 
-/// Whom the token is for.
+/// Which nodes a token admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum TokenRole {
-    /// One node with the core role, alone or besides the other.
+    /// A single node with the core role, with or without the replicant role.
     Core,
-    /// Any number of nodes that are replicants only.
+    /// Any number of nodes that have only the replicant role.
     Replicant,
 }
 

@@ -1,48 +1,51 @@
+//! Disk-full alarms. A core (a node that stores the message log) raises one as a cluster setting,
+//! so that all nodes stop appending messages until it is cleared.
+
 use crate::ids::NodeId;
 use crate::state::command::Command;
 use crate::state::view::ClusterView;
 
-/// Where the state has them, by their nodes.
-const SETTING: &str = "messages.full_disk.";
+/// Prefix of the setting keys; the core's node ID follows in hexadecimal.
+const SETTING_PREFIX: &str = "messages.full_disk.";
 
-/// That the disk of a core is nearly full, as all nodes are told that write to the message log.
+/// The alarm that reports that one core's disk is nearly full.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FullDisk {
     key: String,
 }
 
 impl FullDisk {
-    pub fn of(node: NodeId) -> Self {
-        let key = format!("{SETTING}{node}");
+    pub fn for_node(node: NodeId) -> Self {
+        let key = format!("{SETTING_PREFIX}{node}");
         Self { key }
     }
 
-    pub fn begins(&self) -> Command {
+    pub fn raise_command(&self) -> Command {
         Command::SetSetting {
             key: self.key.clone(),
             value: String::new(),
         }
     }
 
-    pub fn over(&self) -> Command {
+    pub fn clear_command(&self) -> Command {
         Command::RemoveSetting {
             key: self.key.clone(),
         }
     }
 
-    pub fn is_told(&self, view: &ClusterView) -> bool {
+    pub fn is_raised(&self, view: &ClusterView) -> bool {
         view.setting(&self.key).is_some()
     }
 
-    /// Whether the log takes no messages for now. What a core has said that is down does not count.
-    pub fn is_any(view: &ClusterView) -> bool {
-        let mut members = Self::nodes(view).filter_map(|node| view.member(node));
+    /// Whether appends are currently suspended. Alarms of cores that are down are ignored.
+    pub fn is_any_active(view: &ClusterView) -> bool {
+        let mut members = Self::raised_by(view).filter_map(|node| view.member(node));
         members.any(|member| member.is_up())
     }
 
-    /// All that have said so, whatever has become of them.
-    pub fn nodes(view: &ClusterView) -> impl Iterator<Item = NodeId> {
-        let nodes = view.settings_under(SETTING);
-        nodes.filter_map(|node| u64::from_str_radix(node, 16).map(NodeId::new).ok())
+    /// All nodes with a raised alarm, including those that are down or were removed.
+    pub fn raised_by(view: &ClusterView) -> impl Iterator<Item = NodeId> {
+        let hex_ids = view.setting_suffixes(SETTING_PREFIX);
+        hex_ids.filter_map(|hex_id| u64::from_str_radix(hex_id, 16).map(NodeId::new).ok())
     }
 }

@@ -1,8 +1,8 @@
-//! How groups get their messages out of the log: each node with members asks for some, and says what
-//! became of those that it had.
+//! The RPC with which a node fetches messages for a shared subscription (a group) from the message
+//! log. The shard leader assigns each message to one of the nodes that have group members.
 //!
-//! A question says all that the node has, so nothing is lost with an answer that does not arrive: what
-//! the node does not know of goes to another one.
+//! Every request lists all messages that the node has in flight, so a lost response loses nothing:
+//! the leader reassigns whatever the node does not list.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -11,42 +11,48 @@ use crate::message_log::MessageBatch;
 use crate::routing::affinity::Affinity;
 use crate::topic::filter::TopicFilter;
 
+/// A [`GroupFetch`] with the node on whose behalf it is made.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupFetchRequest {
-    /// The life of the node that has the members. Cores pass on what others ask.
-    pub by: Origin,
-    pub wish: GroupFetch,
+    /// The node incarnation that hosts the members. It may differ from the sender, because requests
+    /// are forwarded to the shard leader.
+    pub origin: Origin,
+    pub fetch: GroupFetch,
 }
 
+/// Reports a node's delivery progress for one group and shard, and asks for more messages.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupFetch {
     pub shard: u8,
-    /// By its shared filter.
+    /// The group's `$share/GROUP/FILTER` filter.
     pub group: TopicFilter,
-    /// What the cluster had decided by then counts.
-    pub known: Revision,
-    /// Who answered the last time, and knows what the node has said of messages that are done.
-    pub dealer: u64,
-    /// Members have got these, or nobody can get them.
-    pub done: Vec<Offset>,
-    /// These are on their way to members. In their order.
-    pub held: Vec<Offset>,
-    /// How many more there is room for.
-    pub room: u32,
+    /// The cluster state revision that the leader must have applied before it serves the request.
+    pub min_revision: Revision,
+    /// The `leader_term` of the previous response, or 0 if there was none. The leader assigns
+    /// messages only if this is its own term, because only then has it seen all of the node's acks.
+    pub leader_term: u64,
+    /// Messages that were delivered to a member or cannot be delivered to any.
+    pub acked: Vec<Offset>,
+    /// Messages that are being delivered to members, in ascending order.
+    pub in_flight: Vec<Offset>,
+    /// How many more messages the node can accept.
+    pub capacity: u32,
     /// Restricts new messages to those whose key maps to this node. `None` if the strategy has no
     /// affinity or the node has no connected member.
     pub affinity: Option<Affinity>,
-    /// Of the same node, a later question has a greater one.
-    pub number: u64,
+    /// Increases with each request of a node, so that the leader can reject superseded ones.
+    pub sequence: u64,
 }
 
+/// The shard leader's response to a [`GroupFetch`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Assignment {
-    /// If it is another one than before, it wants to know of all that is done, from `noted` on.
-    pub dealer: u64,
-    /// The cluster knows that all before this one are done.
-    pub noted: Offset,
-    /// Somebody may have had them before.
-    pub is_again: bool,
-    pub portion: MessageBatch,
+    /// The leader's Raft term. When it changes, the node must report all acks from `committed` on
+    /// again.
+    pub leader_term: u64,
+    /// The group's cursor in the cluster state: all messages below this offset are acked.
+    pub committed: Offset,
+    /// Whether the messages may already have been delivered to another member.
+    pub is_redelivery: bool,
+    pub batch: MessageBatch,
 }

@@ -1,66 +1,74 @@
-//! Messages as they are kept, one after the other.
+//! Binary framing of the messages in a message log entry. Messages are concatenated; integers are
+//! little-endian and sizes are in bytes.
 //!
 //! ```text
-//! message  flags 1 | length of the topic 2 | length of the rest 4 |
-//!          session 8, epoch 8, packet id 2, if flagged | topic | rest
+//! flags 1 | topic length 2 | body length 4 |
+//! session 8, epoch 8, packet ID 2 (only with HAS_ID) | topic | body
 //! ```
 //!
-//! What the rest is, only those know who publish and deliver.
+//! The body is opaque to the log. Only brokers encode and decode it.
 
 use crate::ids::{Epoch, Revision, SessionId};
 use crate::message_log::{PublishId, UnreleasedId};
 
-const HEAD_BYTES: usize = 7;
+const HEADER_BYTES: usize = 7;
 const ID_BYTES: usize = 18;
-/// Only QoS 2 comes with ids.
+/// Flag: the message carries a [`PublishId`]. Only QoS 2 messages do.
 const HAS_ID: u8 = 1;
 
+/// One message, borrowed from its encoded form or about to be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredMessage<'a> {
-    /// For what is to be kept once, however often it comes.
+    /// Set for QoS 2 messages, so that the shard can discard duplicates.
     pub id: Option<PublishId>,
     pub topic: &'a str,
-    pub rest: &'a [u8],
+    pub body: &'a [u8],
 }
 
-/// Puts messages together for one command.
+/// Encodes a sequence of messages for one `Append` command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageWriter {
     bytes: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("what is at byte {at} is no message")]
+#[error("malformed message at byte {position}")]
 pub struct MalformedMessages {
-    pub at: usize,
+    pub position: usize,
 }
 
 impl MessageWriter {
+    /// Appends `message` to the buffer.
+    ///
     /// # Panics
-    /// If the topic is longer than an MQTT string, or the rest than any packet.
+    /// If the length of the topic exceeds `u16::MAX` or that of the body exceeds `u32::MAX`.
     pub fn add(&mut self, message: &StoredMessage<'_>) {
         let lengths = (
             u16::try_from(message.topic.len()),
-            u32::try_from(message.rest.len()),
+            u32::try_from(message.body.len()),
         );
-        let (Ok(topic), Ok(rest)) = lengths else {
-            panic!("a topic of {} bytes", message.topic.len());
+        let (Ok(topic_len), Ok(body_len)) = lengths else {
+            panic!(
+                "message is too large to encode (topic: {} bytes)",
+                message.topic.len()
+            );
         };
         self.bytes
             .push(if message.id.is_some() { HAS_ID } else { 0 });
-        self.bytes.extend_from_slice(&topic.to_le_bytes());
-        self.bytes.extend_from_slice(&rest.to_le_bytes());
+        self.bytes.extend_from_slice(&topic_len.to_le_bytes());
+        self.bytes.extend_from_slice(&body_len.to_le_bytes());
         if let Some(id) = message.id {
-            let UnreleasedId { session, packet } = id.unreleased;
-            for number in [session.get(), id.epoch.revision().get()] {
-                self.bytes.extend_from_slice(&number.to_le_bytes());
+            let UnreleasedId { session, packet_id } = id.unreleased;
+            for value in [session.get(), id.epoch.revision().get()] {
+                self.bytes.extend_from_slice(&value.to_le_bytes());
             }
-            self.bytes.extend_from_slice(&packet.to_le_bytes());
+            self.bytes.extend_from_slice(&packet_id.to_le_bytes());
         }
         self.bytes.extend_from_slice(message.topic.as_bytes());
-        self.bytes.extend_from_slice(message.rest);
+        self.bytes.extend_from_slice(message.body);
     }
 
+    /// The encoded size so far, in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -74,39 +82,41 @@ impl MessageWriter {
     }
 }
 
-/// The messages in their order, until one cannot be read.
+/// Decodes the messages in order. Yields one error and stops at the first malformed message.
 pub fn read_messages(
     bytes: &[u8],
 ) -> impl Iterator<Item = Result<StoredMessage<'_>, MalformedMessages>> {
-    let mut at = 0;
+    let mut position = 0;
     std::iter::from_fn(move || {
-        let rest = bytes.get(at..).filter(|rest| !rest.is_empty())?;
-        let Some((message, length)) = read(rest) else {
-            let malformed = MalformedMessages { at };
-            at = bytes.len();
+        let remaining = bytes
+            .get(position..)
+            .filter(|remaining| !remaining.is_empty())?;
+        let Some((message, length)) = decode_first(remaining) else {
+            let malformed = MalformedMessages { position };
+            position = bytes.len();
             return Some(Err(malformed));
         };
-        at += length;
+        position += length;
         Some(Ok(message))
     })
 }
 
-/// The first message, and what it takes.
-fn read(bytes: &[u8]) -> Option<(StoredMessage<'_>, usize)> {
-    let (head, bytes) = bytes.split_first_chunk::<HEAD_BYTES>()?;
-    let topic_bytes = usize::from(u16::from_le_bytes([head[1], head[2]]));
-    let rest_bytes = u32::from_le_bytes([head[3], head[4], head[5], head[6]]) as usize;
-    let (id, bytes, id_bytes) = match head[0] {
+/// Decodes the first message and returns it with its encoded length.
+fn decode_first(bytes: &[u8]) -> Option<(StoredMessage<'_>, usize)> {
+    let (header, bytes) = bytes.split_first_chunk::<HEADER_BYTES>()?;
+    let topic_bytes = usize::from(u16::from_le_bytes([header[1], header[2]]));
+    let body_bytes = u32::from_le_bytes([header[3], header[4], header[5], header[6]]) as usize;
+    let (id, bytes, id_bytes) = match header[0] {
         0 => (None, bytes, 0),
         HAS_ID => {
             let (session, bytes) = bytes.split_first_chunk::<8>()?;
             let (epoch, bytes) = bytes.split_first_chunk::<8>()?;
-            let (packet, bytes) = bytes.split_first_chunk::<2>()?;
+            let (packet_id, bytes) = bytes.split_first_chunk::<2>()?;
             let session = SessionId::new(u64::from_le_bytes(*session));
             let epoch = Revision::new(u64::from_le_bytes(*epoch));
-            let packet = u16::from_le_bytes(*packet);
+            let packet_id = u16::from_le_bytes(*packet_id);
             let id = PublishId {
-                unreleased: UnreleasedId { session, packet },
+                unreleased: UnreleasedId { session, packet_id },
                 epoch: Epoch::new(epoch),
             };
             (Some(id), bytes, ID_BYTES)
@@ -117,7 +127,7 @@ fn read(bytes: &[u8]) -> Option<(StoredMessage<'_>, usize)> {
     let message = StoredMessage {
         id,
         topic: str::from_utf8(topic).ok()?,
-        rest: bytes.get(..rest_bytes)?,
+        body: bytes.get(..body_bytes)?,
     };
-    Some((message, HEAD_BYTES + id_bytes + topic_bytes + rest_bytes))
+    Some((message, HEADER_BYTES + id_bytes + topic_bytes + body_bytes))
 }

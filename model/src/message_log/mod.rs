@@ -1,15 +1,22 @@
-//! A shard of the message log. What its entries hold stays where it is, in the log; the state
-//! beside it says how they are numbered, which requests and messages have been there before,
-//! and which messages nobody needs any more.
+//! Types and state machine of the message log, which stores messages for persistent sessions.
+//!
+//! The log is divided into shards, each a Raft group. Message bytes stay in the shard's Raft
+//! entries. [`ShardState`] only assigns offsets, detects duplicate requests and QoS 2 messages, and
+//! tracks the trim offset.
 //!
 //! ```text
-//! Batch -> apply: is the request new? -> KeepMessages: number them, note the repeated ones
-//!                                     -> ReleaseIds: those ids may come again
-//!                                     -> FreeMessages: the log may be cut up to there
+//! Batch -> apply: deduplicate request -> Append:     assign offsets, mark duplicates
+//!                                     -> ReleaseIds: allow QoS 2 packet IDs to be reused
+//!                                     -> Trim:       allow the Raft log to be purged
 //! ```
 //!
-//! `apply` is total, synchronous and deterministic, as that of
+//! `apply` is total, synchronous and deterministic, like that of
 //! [`ClusterState`](crate::state::ClusterState).
+//!
+//! - `state`, `snapshot`: the state machine of a shard and its snapshots.
+//! - `message`, `record`: the binary encoding of stored messages.
+//! - `protocol`, `group_fetch`: the RPCs with which brokers write and read the log.
+//! - `layout`, `full_disk`: cluster settings for the shard count and for disk-full alarms.
 
 mod full_disk;
 mod group_fetch;
@@ -37,22 +44,22 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Epoch, SessionId};
 
-/// A message of QoS 2 that its publisher has not released. Another one under the same ids is the
-/// same message.
+/// Identifies a QoS 2 message whose publisher has not yet sent PUBREL. Until then, another message
+/// with the same ID is a duplicate.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
 )]
 pub struct UnreleasedId {
-    /// That of its publisher.
+    /// The publisher's session.
     pub session: SessionId,
-    pub packet: u16,
+    pub packet_id: u16,
 }
 
-/// The same as the node says it that serves the publisher.
+/// An [`UnreleasedId`] with the fencing epoch of the node that submits it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PublishId {
     pub unreleased: UnreleasedId,
-    /// Under which the node has the client. What comes from an earlier owner comes too late: the
-    /// client may have sent it again elsewhere, and released it there.
+    /// The epoch under which that node owns the publishing client. Commands with an older epoch are
+    /// ignored: the client may since have resent and released the message through another node.
     pub epoch: Epoch,
 }

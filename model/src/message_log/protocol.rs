@@ -1,4 +1,5 @@
-//! What nodes and cores tell each other about the message log.
+//! The RPC messages with which broker nodes write to and read from the message log, which the core
+//! nodes store.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -11,36 +12,38 @@ use crate::protocol::feed::FeedRefusal;
 use crate::protocol::frame::{self, Format, FrameError};
 use crate::session::client_id::ClientId;
 
-const REQUEST: Format = Format::new(*b"QLRQ", 1);
-const ANSWER: Format = Format::new(*b"QLAN", 1);
+const REQUEST_FORMAT: Format = Format::new(*b"QLRQ", 1);
+const RESPONSE_FORMAT: Format = Format::new(*b"QLAN", 1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum LogRequest {
     /// An encoded [`Request`](crate::state::command::Request) for the leader of the shard.
     Propose { shard: u8, request: Vec<u8> },
-    /// What has come that clients of this node want?
+    /// Reads messages that match the persistent sessions of the requesting node.
     Read(LogRead),
-    /// What is there for the members that a group has at this node?
-    Take(GroupFetchRequest),
+    /// Fetches messages for the node's members of a shared subscription.
+    FetchGroup(GroupFetchRequest),
 }
 
+/// A request to read one shard on behalf of a node's persistent sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogRead {
     pub shard: u8,
-    /// From this message on.
+    /// The offset to start at.
     pub from: Offset,
-    /// What the cluster had decided by then counts.
-    pub known: Revision,
+    /// The cluster state revision that the core must have applied first, so that it knows the
+    /// subscriptions to filter by.
+    pub min_revision: Revision,
     /// For a catch-up read: the sessions to read for, each with its offset, in ascending order of
     /// offset. If empty, this is a tail read: a long poll on behalf of all sessions of the node.
     pub sessions: Vec<(ClientId, Offset)>,
-    /// Nothing is held back.
-    pub is_urgent: bool,
+    /// Respond at once, even without messages, instead of long-polling.
+    pub no_wait: bool,
 }
 
 impl LogRead {
-    /// Where the shard ends, whatever is in it.
-    pub const END: Offset = Offset::LAST;
+    /// A value for `from` that asks only for the shard's end offset, without any messages.
+    pub const END: Offset = Offset::MAX;
     /// The maximum number of sessions in a catch-up read.
     pub const MAX_SESSIONS: usize = 2_048;
 }
@@ -51,91 +54,93 @@ pub enum LogResponse {
     Proposed {
         outcome: Vec<u8>,
     },
-    Portion(MessageBatch),
+    Messages(MessageBatch),
     Refused(FeedRefusal),
-    Dealt(Assignment),
+    Assigned(Assignment),
 }
 
-/// Some messages of a shard, in their order.
+/// Messages read from one shard, in offset order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MessageBatch {
-    /// Where to go on.
+    /// The offset at which the next read should start.
     pub next: Offset,
     /// Ascending indexes into [`LogRead::sessions`] of the sessions that this response does not
     /// cover. Their offsets must not advance.
     pub skipped: Vec<u32>,
-    /// Of each message, its number, how far the view of its publisher's node was, and its time.
-    marks: Vec<(Offset, Revision, Timestamp)>,
-    /// As a [`MessageWriter`] has put them together.
+    /// The offset, view revision and time of each message; see [`FetchedMessage`].
+    metadata: Vec<(Offset, Revision, Timestamp)>,
+    /// The messages, as encoded by a [`MessageWriter`].
     messages: Vec<u8>,
 }
 
-/// A message that was read back.
+/// A message read from the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchedMessage<'a> {
-    pub number: Offset,
-    /// Who subscribed later is not meant.
-    pub view: Revision,
-    /// When it came, by the cluster's time.
+    pub offset: Offset,
+    /// The cluster state revision that the publisher's node had applied. Subscriptions made later
+    /// do not receive the message.
+    pub view_revision: Revision,
+    /// The cluster time at which the message was appended.
     pub time: Timestamp,
     pub topic: &'a str,
-    pub rest: &'a [u8],
+    pub body: &'a [u8],
 }
 
-/// Puts a portion together.
+/// Builds a [`MessageBatch`].
 #[derive(Clone, Debug, Default)]
 pub struct MessageBatchWriter {
-    marks: Vec<(Offset, Revision, Timestamp)>,
+    metadata: Vec<(Offset, Revision, Timestamp)>,
     messages: MessageWriter,
 }
 
 impl MessageBatch {
-    pub fn nothing(next: Offset) -> Self {
+    pub fn empty(next: Offset) -> Self {
         MessageBatchWriter::default().finish(next)
     }
 
-    /// Ends early where it cannot be read.
+    /// Iterates over the messages, stopping early at a malformed one.
     pub fn messages(&self) -> impl Iterator<Item = FetchedMessage<'_>> {
         let messages = read_messages(&self.messages).map_while(Result::ok);
-        let marked = self.marks.iter().zip(messages);
-        marked.map(|((number, view, time), message)| FetchedMessage {
-            number: *number,
-            view: *view,
+        let with_metadata = self.metadata.iter().zip(messages);
+        with_metadata.map(|((offset, view_revision, time), message)| FetchedMessage {
+            offset: *offset,
+            view_revision: *view_revision,
             time: *time,
             topic: message.topic,
-            rest: message.rest,
+            body: message.body,
         })
     }
 
     pub fn is_empty(&self) -> bool {
-        self.marks.is_empty()
+        self.metadata.is_empty()
     }
 }
 
 impl MessageBatchWriter {
-    pub fn add(&mut self, found: &FetchedMessage<'_>) {
-        self.marks.push((found.number, found.view, found.time));
+    pub fn add(&mut self, message: &FetchedMessage<'_>) {
+        self.metadata
+            .push((message.offset, message.view_revision, message.time));
         self.messages.add(&StoredMessage {
             id: None,
-            topic: found.topic,
-            rest: found.rest,
+            topic: message.topic,
+            body: message.body,
         });
     }
 
-    /// In bytes.
+    /// The encoded size of the messages, in bytes.
     pub fn len(&self) -> usize {
         self.messages.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.marks.is_empty()
+        self.metadata.is_empty()
     }
 
     pub fn finish(self, next: Offset) -> MessageBatch {
         MessageBatch {
             next,
             skipped: Vec::new(),
-            marks: self.marks,
+            metadata: self.metadata,
             messages: self.messages.into_bytes(),
         }
     }
@@ -143,22 +148,22 @@ impl MessageBatchWriter {
 
 impl LogRequest {
     pub fn encode(&self) -> Vec<u8> {
-        frame::seal(REQUEST, self)
+        frame::encode(REQUEST_FORMAT, self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        frame::check_size(REQUEST, bytes, 2 * MAX_ENTRY_BYTES)?;
-        frame::open(REQUEST, bytes)
+        frame::check_size(REQUEST_FORMAT, bytes, 2 * MAX_ENTRY_BYTES)?;
+        frame::decode(REQUEST_FORMAT, bytes)
     }
 }
 
 impl LogResponse {
     pub fn encode(&self) -> Vec<u8> {
-        frame::seal(ANSWER, self)
+        frame::encode(RESPONSE_FORMAT, self)
     }
 
-    /// Answers come from a core, and are as large as it found right.
+    /// Applies no size limit: responses come from a core, which bounds them itself.
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        frame::open(ANSWER, bytes)
+        frame::decode(RESPONSE_FORMAT, bytes)
     }
 }

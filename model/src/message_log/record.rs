@@ -1,7 +1,8 @@
-//! A message as it stands in the log, beside its topic.
+//! The body of a message in the message log: everything except its topic. Integers are
+//! little-endian and sizes are in bytes.
 //!
 //! ```text
-//! marks 1 | publisher 8, if flagged | expires 8, if flagged | length of the properties 4 |
+//! flags 1 | publisher 8 (if flagged) | expires 8 (if flagged) | properties length 4 |
 //! properties | payload
 //! ```
 
@@ -9,16 +10,16 @@ use crate::ids::Timestamp;
 use crate::retained::QoS;
 use crate::stable_hash::ClientHash;
 
-const QOS: u8 = 0b0011;
+const QOS_MASK: u8 = 0b0011;
 const RETAIN: u8 = 0b0100;
 const HAS_PUBLISHER: u8 = 0b1000;
-const EXPIRES: u8 = 0b1_0000;
+const HAS_EXPIRY: u8 = 0b1_0000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     pub qos: QoS,
     pub retain: bool,
-    /// None for what the broker publishes on somebody's behalf.
+    /// Hash of the publisher's client ID. `None` if the broker publishes on a client's behalf.
     pub publisher: Option<ClientHash>,
     pub expires: Option<Timestamp>,
     pub properties: &'a [u8],
@@ -27,23 +28,27 @@ pub struct Record<'a> {
 
 impl<'a> Record<'a> {
     pub fn to_bytes(self) -> Vec<u8> {
-        let length = 24 + self.properties.len() + self.payload.len();
-        let mut bytes = Vec::with_capacity(length);
-        let mut marks = self.qos as u8;
-        marks |= if self.retain { RETAIN } else { 0 };
-        marks |= if self.publisher.is_some() {
+        let capacity = 24 + self.properties.len() + self.payload.len();
+        let mut bytes = Vec::with_capacity(capacity);
+        let mut flags = self.qos as u8;
+        flags |= if self.retain { RETAIN } else { 0 };
+        flags |= if self.publisher.is_some() {
             HAS_PUBLISHER
         } else {
             0
         };
-        marks |= if self.expires.is_some() { EXPIRES } else { 0 };
-        bytes.push(marks);
-        let numbers = [
-            self.publisher.map(|mark| mark.0),
+        flags |= if self.expires.is_some() {
+            HAS_EXPIRY
+        } else {
+            0
+        };
+        bytes.push(flags);
+        let optional_fields = [
+            self.publisher.map(|hash| hash.0),
             self.expires.map(Timestamp::get),
         ];
-        for number in numbers.into_iter().flatten() {
-            bytes.extend_from_slice(&number.to_le_bytes());
+        for value in optional_fields.into_iter().flatten() {
+            bytes.extend_from_slice(&value.to_le_bytes());
         }
         bytes.extend_from_slice(&(self.properties.len() as u32).to_le_bytes());
         bytes.extend_from_slice(self.properties);
@@ -51,30 +56,31 @@ impl<'a> Record<'a> {
         bytes
     }
 
-    /// None for what no broker has written.
-    pub fn read(bytes: &'a [u8]) -> Option<Self> {
-        let (marks, mut rest) = bytes.split_first()?;
-        let qos = match marks & QOS {
+    /// Decodes a record. Returns `None` if the bytes are malformed.
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let (flags, mut rest) = bytes.split_first()?;
+        let qos = match flags & QOS_MASK {
             0 => QoS::AtMostOnce,
             1 => QoS::AtLeastOnce,
             2 => QoS::ExactlyOnce,
             _ => return None,
         };
-        let mut number = |is_there: bool| {
-            if !is_there {
+        let mut read_optional = |is_present: bool| {
+            if !is_present {
                 return Some(None);
             }
-            let (number, others) = rest.split_first_chunk::<8>()?;
-            rest = others;
-            Some(Some(u64::from_le_bytes(*number)))
+            let (value, tail) = rest.split_first_chunk::<8>()?;
+            rest = tail;
+            Some(Some(u64::from_le_bytes(*value)))
         };
-        let publisher = number(marks & HAS_PUBLISHER != 0)?;
-        let expires = number(marks & EXPIRES != 0)?;
-        let (length, rest) = rest.split_first_chunk::<4>()?;
-        let (properties, payload) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        let publisher = read_optional(flags & HAS_PUBLISHER != 0)?;
+        let expires = read_optional(flags & HAS_EXPIRY != 0)?;
+        let (properties_len, rest) = rest.split_first_chunk::<4>()?;
+        let (properties, payload) =
+            rest.split_at_checked(u32::from_le_bytes(*properties_len) as usize)?;
         Some(Self {
             qos,
-            retain: marks & RETAIN != 0,
+            retain: flags & RETAIN != 0,
             publisher: publisher.map(ClientHash),
             expires: expires.map(Timestamp::new),
             properties,
@@ -88,13 +94,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read() {
+    fn round_trips_and_rejects_malformed_input() {
         for (publisher, expires) in [
             (None, None),
             (Some(ClientHash(7)), Some(9)),
             (None, Some(1)),
         ] {
-            let content = Record {
+            let record = Record {
                 qos: QoS::ExactlyOnce,
                 retain: expires.is_some(),
                 publisher,
@@ -102,12 +108,12 @@ mod tests {
                 properties: b"properties",
                 payload: b"payload",
             };
-            let bytes = content.to_bytes();
-            assert_eq!(Record::read(&bytes), Some(content));
+            let bytes = record.to_bytes();
+            assert_eq!(Record::decode(&bytes), Some(record));
             for length in 0..bytes.len() - b"payload".len() {
-                assert_eq!(Record::read(&bytes[..length]), None);
+                assert_eq!(Record::decode(&bytes[..length]), None);
             }
         }
-        assert_eq!(Record::read(&[QOS, 0, 0, 0, 0]), None);
+        assert_eq!(Record::decode(&[QOS_MASK, 0, 0, 0, 0]), None);
     }
 }

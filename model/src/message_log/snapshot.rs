@@ -1,7 +1,8 @@
-//! Snapshots of a shard's state. The messages are not in them: they stay in the log.
+//! Chunked snapshots of the state of a message log shard. They contain no messages: those stay in
+//! the Raft log.
 //!
 //! ```text
-//! Head Requests* Publishers* Unreleased* End(digest)
+//! Header Requests* Publishers* Unreleased* End(digest)
 //! ```
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -13,16 +14,16 @@ use crate::protocol::frame::{self, Format};
 use crate::state::schema::AppliedRequest;
 use crate::state::{CHUNK_BYTES, ChunkKind, ChunkOrder, RestoreError};
 
-const CHUNK: Format = Format::new(*b"QSHD", 1);
+const CHUNK_FORMAT: Format = Format::new(*b"QSHD", 1);
 
 #[derive(Debug, Archive, Serialize, Deserialize)]
 enum Chunk {
-    Head {
+    Header {
         revision: Revision,
-        chain: Digest,
+        chain_hash: Digest,
         time: Timestamp,
-        next: Offset,
-        free: Offset,
+        next_offset: Offset,
+        trim_offset: Offset,
     },
     Requests(Vec<(NodeId, AppliedRequest)>),
     Publishers(Vec<(SessionId, Epoch)>),
@@ -32,24 +33,24 @@ enum Chunk {
     },
 }
 
-/// A state that is written out piece by piece.
+/// A point-in-time copy of a shard's state that is encoded one chunk at a time.
 #[derive(Debug)]
 pub struct ShardSnapshot {
     state: ShardState,
-    next: Option<Stage>,
+    next_stage: Option<Stage>,
 }
 
-/// Where the next chunk starts: after the given key of that table.
+/// The next chunk to write. Table stages hold the last key written, if any.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    Head,
+    Header,
     Requests(Option<NodeId>),
     Publishers(Option<SessionId>),
     Unreleased(Option<UnreleasedId>),
     End,
 }
 
-/// Checks the chunks one by one, as they arrive, without keeping them.
+/// Checks the encoding and order of chunks as they arrive, without storing them.
 #[derive(Debug, Default)]
 pub struct ShardChunkValidator {
     order: ChunkOrder,
@@ -60,45 +61,52 @@ impl ShardSnapshot {
     pub(super) const fn new(state: ShardState) -> Self {
         Self {
             state,
-            next: Some(Stage::Head),
+            next_stage: Some(Stage::Header),
         }
     }
 
-    /// The next chunk, sealed; none after the last one.
+    /// Encodes the next chunk. Returns `None` after the last one.
     pub fn next_chunk(&mut self) -> Option<Vec<u8>> {
         loop {
-            let (chunk, next) = self.chunk_at(self.next?);
-            self.next = next;
+            let (chunk, next_stage) = self.chunk_at(self.next_stage?);
+            self.next_stage = next_stage;
             if let Some(chunk) = chunk {
-                return Some(frame::seal(CHUNK, &chunk));
+                return Some(frame::encode(CHUNK_FORMAT, &chunk));
             }
         }
     }
 
+    /// Returns the chunk for `stage`, or `None` if its table is exhausted, and the next stage.
     fn chunk_at(&self, stage: Stage) -> (Option<Chunk>, Option<Stage>) {
         let state = &self.state;
         match stage {
-            Stage::Head => (Some(self.head()), Some(Stage::Requests(None))),
-            Stage::Requests(last) => {
-                let rows = state.requests.rows_after(last.as_ref(), CHUNK_BYTES);
+            Stage::Header => (Some(self.header()), Some(Stage::Requests(None))),
+            Stage::Requests(last_key) => {
+                let rows = state.requests.rows_after(last_key.as_ref(), CHUNK_BYTES);
                 match rows.last().map(|(node, _)| *node) {
                     None => (None, Some(Stage::Publishers(None))),
-                    last => (Some(Chunk::Requests(rows)), Some(Stage::Requests(last))),
+                    last_key => (Some(Chunk::Requests(rows)), Some(Stage::Requests(last_key))),
                 }
             }
-            Stage::Publishers(last) => {
-                let rows = state.publishers.rows_after(last.as_ref(), CHUNK_BYTES);
+            Stage::Publishers(last_key) => {
+                let rows = state.publishers.rows_after(last_key.as_ref(), CHUNK_BYTES);
                 match rows.last().map(|(session, _)| *session) {
                     None => (None, Some(Stage::Unreleased(None))),
-                    last => (Some(Chunk::Publishers(rows)), Some(Stage::Publishers(last))),
+                    last_key => (
+                        Some(Chunk::Publishers(rows)),
+                        Some(Stage::Publishers(last_key)),
+                    ),
                 }
             }
-            Stage::Unreleased(last) => {
-                let rows = state.unreleased.rows_after(last.as_ref(), CHUNK_BYTES);
+            Stage::Unreleased(last_key) => {
+                let rows = state.unreleased.rows_after(last_key.as_ref(), CHUNK_BYTES);
                 let ids: Vec<_> = rows.into_iter().map(|(id, ())| id).collect();
                 match ids.last().copied() {
                     None => (None, Some(Stage::End)),
-                    last => (Some(Chunk::Unreleased(ids)), Some(Stage::Unreleased(last))),
+                    last_key => (
+                        Some(Chunk::Unreleased(ids)),
+                        Some(Stage::Unreleased(last_key)),
+                    ),
                 }
             }
             Stage::End => {
@@ -108,50 +116,50 @@ impl ShardSnapshot {
         }
     }
 
-    fn head(&self) -> Chunk {
+    fn header(&self) -> Chunk {
         let Progress {
             revision,
-            chain,
+            chain_hash,
             time,
-            next,
-            free,
+            next_offset,
+            trim_offset,
         } = self.state.progress;
-        Chunk::Head {
+        Chunk::Header {
             revision,
-            chain,
+            chain_hash,
             time,
-            next,
-            free,
+            next_offset,
+            trim_offset,
         }
     }
 }
 
 impl ShardState {
-    /// The state that an image was made of. Nothing is returned unless every chunk is there, in
-    /// order, and the digest of all rows is the image's.
+    /// Rebuilds a state from a snapshot. Fails unless all chunks are present and in order, and the
+    /// rows match the snapshot's digest.
     pub fn restore(
         chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Self, RestoreError> {
         let (mut state, mut order) = (Self::default(), ChunkOrder::default());
-        let mut found = Digest::EMPTY;
+        let mut recorded = Digest::EMPTY;
         for bytes in chunks {
-            let chunk = frame::open::<Chunk>(CHUNK, bytes.as_ref());
-            let chunk = chunk.map_err(|source| order.unreadable(source))?;
-            order.take(chunk.kind())?;
+            let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes.as_ref());
+            let chunk = chunk.map_err(|source| order.decode_error(source))?;
+            order.push(chunk.kind())?;
             match chunk {
-                Chunk::Head {
+                Chunk::Header {
                     revision,
-                    chain,
+                    chain_hash,
                     time,
-                    next,
-                    free,
+                    next_offset,
+                    trim_offset,
                 } => {
                     state.progress = Progress {
                         revision,
-                        chain,
+                        chain_hash,
                         time,
-                        next,
-                        free,
+                        next_offset,
+                        trim_offset,
                     };
                 }
                 Chunk::Requests(rows) => {
@@ -169,33 +177,33 @@ impl ShardState {
                         state.unreleased.insert(id, ());
                     }
                 }
-                Chunk::End { digest } => found = digest,
+                Chunk::End { digest } => recorded = digest,
             }
         }
         order.finish()?;
         let computed = state.digest();
-        if found != computed {
-            return Err(RestoreError::DigestMismatch { found, computed });
+        if recorded != computed {
+            return Err(RestoreError::DigestMismatch { recorded, computed });
         }
-        if state.progress.free > state.progress.next {
-            let detail = String::from("messages are free that have not come yet");
-            return Err(RestoreError::Contradiction { detail });
+        if state.progress.trim_offset > state.progress.next_offset {
+            let detail = String::from("the trim offset is beyond the end of the shard");
+            return Err(RestoreError::Inconsistent { detail });
         }
         Ok(state)
     }
 }
 
 impl ShardChunkValidator {
-    pub fn take(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let chunk = frame::open::<Chunk>(CHUNK, bytes);
-        let chunk = chunk.map_err(|source| self.order.unreadable(source))?;
-        if let Chunk::Head { revision, .. } = chunk {
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes);
+        let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
+        if let Chunk::Header { revision, .. } = chunk {
             self.revision = revision;
         }
-        self.order.take(chunk.kind())
+        self.order.push(chunk.kind())
     }
 
-    /// The revision of the state, if nothing of it is missing.
+    /// Returns the snapshot's revision, or an error if chunks are missing.
     pub fn finish(&self) -> Result<Revision, RestoreError> {
         self.order.finish().map(|()| self.revision)
     }
@@ -204,7 +212,7 @@ impl ShardChunkValidator {
 impl Chunk {
     const fn kind(&self) -> ChunkKind {
         match self {
-            Self::Head { .. } => ChunkKind::Head,
+            Self::Header { .. } => ChunkKind::Header,
             Self::End { .. } => ChunkKind::End,
             Self::Requests(_) | Self::Publishers(_) | Self::Unreleased(_) => ChunkKind::Rows,
         }

@@ -1,3 +1,8 @@
+//! The replicated state machine of one message log shard.
+//!
+//! It assigns offsets and deduplicates requests and QoS 2 messages; the messages themselves stay in
+//! the Raft log. Every decodable message in an entry consumes an offset, even if it is discarded.
+
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::limits::MAX_COMMANDS;
 use crate::message_log::{PublishId, ShardSnapshot, UnreleasedId, read_messages};
@@ -6,39 +11,42 @@ use crate::state::reply::{Rejection, Replies, Reply, RequestOutcome, RequestReje
 use crate::state::schema::{AppliedRequest, Publishers, Requests, Unreleased};
 use crate::state::table::Table;
 
-/// What the log says beside the messages that it holds. A clone takes constant time and stays
-/// as it is.
+/// The metadata of a shard. Cloning takes constant time and yields an independent copy.
 #[derive(Clone, Debug, Default)]
 pub struct ShardState {
     pub(super) progress: Progress,
+    /// The last request applied for each node, to deduplicate retries.
     pub(super) requests: Table<Requests>,
+    /// The IDs of QoS 2 messages that were appended and still await PUBREL.
     pub(super) unreleased: Table<Unreleased>,
-    /// The latest owner of each session that something has come from.
+    /// The highest ownership epoch seen for each publishing session, to fence off former owners.
     pub(super) publishers: Table<Publishers>,
 }
 
+/// How far the shard's Raft log has been applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// The last entry.
+    /// The index of the last applied entry.
     pub(super) revision: Revision,
-    /// Hash over all entries.
-    pub(super) chain: Digest,
+    /// Hash chained over all applied entries.
+    pub(super) chain_hash: Digest,
     pub(super) time: Timestamp,
-    /// That of the message that comes next.
-    pub(super) next: Offset,
-    /// Nobody needs the messages before it.
-    pub(super) free: Offset,
+    /// The offset that the next message will get.
+    pub(super) next_offset: Offset,
+    /// Messages below this offset are no longer needed.
+    pub(super) trim_offset: Offset,
 }
 
-/// The effect of one entry.
+/// The result of applying one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardApplied {
-    /// In the order of the batch's requests.
+    /// One outcome per request, in batch order.
     pub outcomes: Vec<RequestOutcome>,
-    /// The number of the entry's first message; each of them has one.
-    pub first: Offset,
-    /// Those that nobody gets: they have been there before, or were refused.
-    pub void: Vec<Offset>,
+    /// The offset of the entry's first message. The others follow consecutively.
+    pub first_offset: Offset,
+    /// Offsets of messages that must not be delivered, because they are duplicates or were
+    /// rejected.
+    pub discarded: Vec<Offset>,
 }
 
 impl ShardState {
@@ -48,50 +56,52 @@ impl ShardState {
         self.progress.time = self.progress.time.max(batch.time);
         let mut applied = ShardApplied {
             outcomes: Vec::with_capacity(batch.requests.len()),
-            first: self.progress.next,
-            void: Vec::new(),
+            first_offset: self.progress.next_offset,
+            discarded: Vec::new(),
         };
         for request in &batch.requests {
-            let outcome = self.apply_request(request, revision, &mut applied.void);
+            let outcome = self.apply_request(request, revision, &mut applied.discarded);
             applied.outcomes.push(outcome);
         }
         applied
     }
 
-    /// Passes over an entry that holds no batch.
+    /// Advances past an entry that contains no batch.
     pub fn skip(&mut self, revision: Revision) {
         self.advance(revision, &[]);
     }
 
     fn advance(&mut self, revision: Revision, entry: &[u8]) {
-        let before = self.progress.revision;
+        let previous = self.progress.revision;
         assert!(
-            revision > before,
-            "entry {revision} cannot follow entry {before}"
+            revision > previous,
+            "entry {revision} cannot follow entry {previous}"
         );
         self.progress.revision = revision;
-        self.progress.chain = self.progress.chain.chained(revision, entry);
+        self.progress.chain_hash = self.progress.chain_hash.chained(revision, entry);
     }
 
     fn apply_request(
         &mut self,
         request: &Request,
         revision: Revision,
-        void: &mut Vec<Offset>,
+        discarded: &mut Vec<Offset>,
     ) -> RequestOutcome {
-        let outcome = self.check(request).transpose();
-        if let Some(known) = outcome {
+        let early_outcome = self.check_request(request).transpose();
+        if let Some(outcome) = early_outcome {
             for command in &request.commands {
-                if let Command::KeepMessages { messages, .. } = command {
-                    self.pass_over(messages, void);
+                if let Command::Append { messages, .. } = command {
+                    self.discard_all(messages, discarded);
                 }
             }
-            return known;
+            return outcome;
         }
         let commands = request.commands.iter();
         let replies = Replies {
             revision,
-            replies: commands.map(|it| self.execute(it, void)).collect(),
+            replies: commands
+                .map(|command| self.execute(command, discarded))
+                .collect(),
         };
         let applied = AppliedRequest {
             incarnation: request.origin.incarnation,
@@ -102,86 +112,93 @@ impl ShardState {
         Ok(replies)
     }
 
-    /// What the request was answered when it was applied before; none if it is new.
-    fn check(&self, request: &Request) -> Result<Option<Replies>, RequestRejection> {
+    /// Returns the cached replies if the request is a retry, `None` if it is new, and an error if
+    /// it is stale or too large.
+    fn check_request(&self, request: &Request) -> Result<Option<Replies>, RequestRejection> {
         if request.commands.len() > MAX_COMMANDS {
             return Err(RequestRejection::TooManyCommands {
                 commands: request.commands.len() as u64,
                 limit: MAX_COMMANDS as u64,
             });
         }
-        let (node, found) = (request.origin.node, request.origin.incarnation);
+        let (node, incarnation) = (request.origin.node, request.origin.incarnation);
         let Some(last) = self.requests.get(&node) else {
             return Ok(None);
         };
         let current = last.incarnation;
-        if found < current {
+        if incarnation < current {
             return Err(RequestRejection::OldIncarnation {
                 node,
-                found,
+                found: incarnation,
                 current,
             });
         }
         match request.sequence {
-            _ if found > current => Ok(None),
+            _ if incarnation > current => Ok(None),
             sequence if sequence > last.sequence => Ok(None),
             sequence if sequence == last.sequence => Ok(Some(last.replies.clone())),
-            found => Err(RequestRejection::StaleSequence {
-                found,
+            sequence => Err(RequestRejection::StaleSequence {
+                found: sequence,
                 last: last.sequence,
             }),
         }
     }
 
-    fn execute(&mut self, command: &Command, void: &mut Vec<Offset>) -> Reply {
+    fn execute(&mut self, command: &Command, discarded: &mut Vec<Offset>) -> Reply {
         match command {
-            Command::KeepMessages { messages, .. } => self.keep(messages, void),
+            Command::Append { messages, .. } => self.append(messages, discarded),
             Command::ReleaseIds { ids } => {
                 for id in ids {
-                    if self.is_of_owner(*id) {
+                    if self.observe_epoch(*id) {
                         self.unreleased.remove(&id.unreleased);
                     }
                 }
                 Reply::Done
             }
-            Command::FreeMessages {
+            Command::Trim {
                 before,
-                gone,
-                ended,
+                removed_nodes,
+                ended_sessions,
             } => {
-                let before = (*before).min(self.progress.next);
-                self.progress.free = self.progress.free.max(before);
-                for node in gone {
+                let before = (*before).min(self.progress.next_offset);
+                self.progress.trim_offset = self.progress.trim_offset.max(before);
+                for node in removed_nodes {
                     self.requests.remove(node);
                 }
-                ended.iter().for_each(|session| self.forget(*session));
+                ended_sessions
+                    .iter()
+                    .for_each(|session| self.remove_session(*session));
                 Reply::Done
             }
-            _ => Reply::Rejected(Rejection::OtherLog),
+            _ => Reply::Rejected(Rejection::WrongRaftGroup),
         }
     }
 
-    fn keep(&mut self, messages: &[u8], void: &mut Vec<Offset>) -> Reply {
-        if let Some(Err(fault)) = read_messages(messages).find(Result::is_err) {
-            self.pass_over(messages, void);
-            let at = fault.at as u64;
-            return Reply::Rejected(Rejection::MalformedMessage { at });
+    /// Assigns offsets to `messages`. If any is malformed, all are discarded.
+    fn append(&mut self, messages: &[u8], discarded: &mut Vec<Offset>) -> Reply {
+        if let Some(Err(error)) = read_messages(messages).find(Result::is_err) {
+            self.discard_all(messages, discarded);
+            let position = error.position as u64;
+            return Reply::Rejected(Rejection::MalformedMessage { position });
         }
         for message in read_messages(messages).flatten() {
-            let is_void = message.id.is_some_and(|id| !self.is_first(id));
-            void.extend(is_void.then_some(self.progress.next));
-            self.progress.next = self.progress.next.next();
+            let is_discarded = message.id.is_some_and(|id| !self.register_publish(id));
+            discarded.extend(is_discarded.then_some(self.progress.next_offset));
+            self.progress.next_offset = self.progress.next_offset.next();
         }
         Reply::Appended {
-            end: self.progress.next,
+            end: self.progress.next_offset,
         }
     }
 
-    fn is_first(&mut self, id: PublishId) -> bool {
-        self.is_of_owner(id) && self.unreleased.insert(id.unreleased, ()).is_none()
+    /// Records a QoS 2 message. Returns `false` if it is a duplicate or comes from a former owner.
+    fn register_publish(&mut self, id: PublishId) -> bool {
+        self.observe_epoch(id) && self.unreleased.insert(id.unreleased, ()).is_none()
     }
 
-    fn is_of_owner(&mut self, id: PublishId) -> bool {
+    /// Records the epoch of `id` if it is the session's highest so far. Returns `false` if it is
+    /// stale.
+    fn observe_epoch(&mut self, id: PublishId) -> bool {
         let session = id.unreleased.session;
         match self.publishers.get(&session) {
             Some(latest) if id.epoch <= *latest => id.epoch == *latest,
@@ -192,24 +209,24 @@ impl ShardState {
         }
     }
 
-    /// The session is over.
-    fn forget(&mut self, session: SessionId) {
+    /// Removes the deduplication state of a session that has ended.
+    fn remove_session(&mut self, session: SessionId) {
         if self.publishers.remove(&session).is_none() {
             return;
         }
-        let ids = [0, u16::MAX].map(|packet| UnreleasedId { session, packet });
-        let unreleased = self.unreleased.range(ids[0]..=ids[1]);
+        let bounds = [0, u16::MAX].map(|packet_id| UnreleasedId { session, packet_id });
+        let unreleased = self.unreleased.range(bounds[0]..=bounds[1]);
         let unreleased: Vec<_> = unreleased.map(|(id, ())| *id).collect();
         for id in unreleased {
             self.unreleased.remove(&id);
         }
     }
 
-    /// They are in the entry, so they have their numbers.
-    fn pass_over(&mut self, messages: &[u8], void: &mut Vec<Offset>) {
+    /// Discards `messages`. They are part of the entry, so each still consumes an offset.
+    fn discard_all(&mut self, messages: &[u8], discarded: &mut Vec<Offset>) {
         for _ in read_messages(messages).flatten() {
-            void.push(self.progress.next);
-            self.progress.next = self.progress.next.next();
+            discarded.push(self.progress.next_offset);
+            self.progress.next_offset = self.progress.next_offset.next();
         }
     }
 
@@ -217,30 +234,30 @@ impl ShardState {
         self.progress.revision
     }
 
-    pub fn chain(&self) -> Digest {
-        self.progress.chain
+    pub fn chain_hash(&self) -> Digest {
+        self.progress.chain_hash
     }
 
     pub fn time(&self) -> Timestamp {
         self.progress.time
     }
 
-    /// The number of the message that comes next.
-    pub fn next_message(&self) -> Offset {
-        self.progress.next
+    /// The offset that the next message will get.
+    pub fn next_offset(&self) -> Offset {
+        self.progress.next_offset
     }
 
-    /// Nobody needs the messages before it.
-    pub fn free_before(&self) -> Offset {
-        self.progress.free
+    /// Messages below this offset are no longer needed.
+    pub fn trim_offset(&self) -> Offset {
+        self.progress.trim_offset
     }
 
-    /// The nodes that requests have come from.
+    /// The nodes whose last request is recorded.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.requests.iter().map(|(node, _)| *node)
     }
 
-    /// The sessions that messages of QoS 2 have come from.
+    /// The sessions that have QoS 2 deduplication state.
     pub fn publishers(&self) -> impl Iterator<Item = SessionId> {
         self.publishers.iter().map(|(session, _)| *session)
     }
@@ -249,7 +266,7 @@ impl ShardState {
         self.unreleased.len()
     }
 
-    /// Equal on all cores at one revision.
+    /// A hash of the tables, equal on all replicas at the same revision.
     pub fn digest(&self) -> Digest {
         let requests = self.requests.digest();
         requests
@@ -257,15 +274,15 @@ impl ShardState {
             .with(self.publishers.digest())
     }
 
-    pub fn image(&self) -> ShardSnapshot {
+    pub fn snapshot(&self) -> ShardSnapshot {
         ShardSnapshot::new(self.clone())
     }
 
-    /// Asserts the whole invariant of the state.
+    /// Asserts all invariants of the state.
     pub fn validate(&self) {
         self.requests.validate();
         self.unreleased.validate();
         self.publishers.validate();
-        assert!(self.progress.free <= self.progress.next);
+        assert!(self.progress.trim_offset <= self.progress.next_offset);
     }
 }

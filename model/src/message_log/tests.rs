@@ -1,3 +1,6 @@
+//! Tests of the message log's shard state machine: deduplication, fencing, trimming, snapshots and
+//! message framing.
+
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
@@ -9,47 +12,47 @@ use crate::ids::{
 use crate::state::command::{Batch, Command, Request};
 use crate::state::reply::{Rejection, Reply, RequestRejection};
 
-/// Of one client, as long as it is served by its first node.
-fn id(packet: u16) -> PublishId {
-    of_owner(1, packet)
+/// A QoS 2 publish ID of the test session under its first ownership epoch.
+fn publish_id(packet_id: u16) -> PublishId {
+    publish_id_at_epoch(1, packet_id)
 }
 
-fn of_owner(epoch: u64, packet: u16) -> PublishId {
+fn publish_id_at_epoch(epoch: u64, packet_id: u16) -> PublishId {
     let session = SessionId::new(7);
     PublishId {
-        unreleased: UnreleasedId { session, packet },
+        unreleased: UnreleasedId { session, packet_id },
         epoch: Epoch::new(Revision::new(epoch)),
     }
 }
 
-/// One message for each packet id; 0 stands for none.
-fn keep(packets: &[u16]) -> Command {
-    let ids = packets
+/// An `Append` command with one message per packet ID. ID 0 yields a message without a QoS 2 ID.
+fn append(packet_ids: &[u16]) -> Command {
+    let ids = packet_ids
         .iter()
-        .map(|packet| (*packet > 0).then(|| id(*packet)));
-    keep_under(&ids.collect::<Vec<_>>())
+        .map(|packet_id| (*packet_id > 0).then(|| publish_id(*packet_id)));
+    append_with_ids(&ids.collect::<Vec<_>>())
 }
 
-fn keep_under(ids: &[Option<PublishId>]) -> Command {
+fn append_with_ids(ids: &[Option<PublishId>]) -> Command {
     let mut messages = MessageWriter::default();
     for id in ids {
         messages.add(&StoredMessage {
             id: *id,
             topic: "a/topic",
-            rest: b"what it says",
+            body: b"message body",
         });
     }
-    Command::KeepMessages {
-        view: Revision::new(1),
+    Command::Append {
+        view_revision: Revision::new(1),
         messages: messages.into_bytes(),
     }
 }
 
-fn request(node: u64, life: u64, sequence: u64, commands: Vec<Command>) -> Request {
+fn request(node: u64, incarnation: u64, sequence: u64, commands: Vec<Command>) -> Request {
     Request {
         origin: Origin {
             node: NodeId::new(node),
-            incarnation: Incarnation::new(life),
+            incarnation: Incarnation::new(incarnation),
         },
         sequence: Sequence::new(sequence),
         commands,
@@ -64,102 +67,128 @@ fn apply(state: &mut ShardState, requests: Vec<Request>) -> ShardApplied {
     applied
 }
 
-fn void(applied: &ShardApplied) -> Vec<u64> {
-    applied.void.iter().map(|number| number.get()).collect()
+fn discarded(applied: &ShardApplied) -> Vec<u64> {
+    applied
+        .discarded
+        .iter()
+        .map(|offset| offset.get())
+        .collect()
 }
 
 #[test]
-fn a_message_is_kept_once_until_its_publisher_releases_it() {
+fn qos2_message_is_deduplicated_until_released() {
     let mut state = ShardState::default();
     let applied = apply(
         &mut state,
-        vec![request(1, 1, 1, vec![keep(&[0, 5, 6, 5])])],
+        vec![request(1, 1, 1, vec![append(&[0, 5, 6, 5])])],
     );
-    assert_eq!((applied.first.get(), void(&applied)), (0, vec![3]));
-    // Its publisher has gone to another node.
-    let applied = apply(&mut state, vec![request(2, 1, 1, vec![keep(&[5, 7])])]);
-    assert_eq!((applied.first.get(), void(&applied)), (4, vec![4]));
-    let ids = vec![id(5)];
+    assert_eq!(
+        (applied.first_offset.get(), discarded(&applied)),
+        (0, vec![3])
+    );
+    // The publisher has reconnected to another node and resends packet 5.
+    let applied = apply(&mut state, vec![request(2, 1, 1, vec![append(&[5, 7])])]);
+    assert_eq!(
+        (applied.first_offset.get(), discarded(&applied)),
+        (4, vec![4])
+    );
+    let ids = vec![publish_id(5)];
     let release = Command::ReleaseIds { ids };
-    let commands = vec![release, keep(&[5, 6])];
+    let commands = vec![release, append(&[5, 6])];
     let applied = apply(&mut state, vec![request(2, 1, 2, commands)]);
-    assert_eq!((applied.first.get(), void(&applied)), (6, vec![7]));
+    assert_eq!(
+        (applied.first_offset.get(), discarded(&applied)),
+        (6, vec![7])
+    );
     assert_eq!(state.unreleased_count(), 3);
 }
 
-/// The client has sent it again elsewhere, and has an answer, before a node that was cut off
-/// gets its request through.
+/// The client resends and releases a message through a new owner before the request of its
+/// partitioned former owner arrives.
 #[test]
-fn what_a_former_owner_says_comes_too_late() {
+fn commands_from_former_owner_are_ignored() {
     let mut state = ShardState::default();
-    let [first, second] = [1, 2].map(|epoch| of_owner(epoch, 5));
-    let release = Command::ReleaseIds { ids: vec![second] };
-    let commands = vec![keep_under(&[Some(second)]), release];
+    let [old_owner_id, new_owner_id] = [1, 2].map(|epoch| publish_id_at_epoch(epoch, 5));
+    let release = Command::ReleaseIds {
+        ids: vec![new_owner_id],
+    };
+    let commands = vec![append_with_ids(&[Some(new_owner_id)]), release];
     assert!(
         apply(&mut state, vec![request(2, 1, 1, commands)])
-            .void
+            .discarded
             .is_empty()
     );
     let late = apply(
         &mut state,
-        vec![request(1, 1, 1, vec![keep_under(&[Some(first)])])],
+        vec![request(
+            1,
+            1,
+            1,
+            vec![append_with_ids(&[Some(old_owner_id)])],
+        )],
     );
-    assert_eq!(void(&late), [1]);
-    let next = vec![
-        keep_under(&[Some(second)]),
-        Command::ReleaseIds { ids: vec![first] },
+    assert_eq!(discarded(&late), [1]);
+    let commands = vec![
+        append_with_ids(&[Some(new_owner_id)]),
+        Command::ReleaseIds {
+            ids: vec![old_owner_id],
+        },
     ];
     assert!(
-        apply(&mut state, vec![request(2, 1, 2, next)])
-            .void
+        apply(&mut state, vec![request(2, 1, 2, commands)])
+            .discarded
             .is_empty()
     );
     assert_eq!(state.unreleased_count(), 1);
 
-    let over = Command::FreeMessages {
+    let end_session = Command::Trim {
         before: Offset::new(0),
-        gone: Vec::new(),
-        ended: vec![SessionId::new(7)],
+        removed_nodes: Vec::new(),
+        ended_sessions: vec![SessionId::new(7)],
     };
-    apply(&mut state, vec![request(2, 1, 3, vec![over])]);
+    apply(&mut state, vec![request(2, 1, 3, vec![end_session])]);
     assert_eq!(state.unreleased_count(), 0);
 }
 
 #[test]
-fn a_request_takes_effect_once_and_never_after_a_later_one() {
+fn retried_and_stale_requests_have_no_effect() {
     let mut state = ShardState::default();
-    let first = request(1, 1, 1, vec![keep(&[0, 0])]);
-    let answers = apply(&mut state, vec![first.clone()]).outcomes;
-    let repeated = apply(&mut state, vec![first.clone()]);
-    assert_eq!(repeated.outcomes, answers);
-    assert_eq!(void(&repeated), [2, 3]);
+    let first = request(1, 1, 1, vec![append(&[0, 0])]);
+    let outcomes = apply(&mut state, vec![first.clone()]).outcomes;
+    let retried = apply(&mut state, vec![first.clone()]);
+    assert_eq!(retried.outcomes, outcomes);
+    assert_eq!(discarded(&retried), [2, 3]);
 
-    apply(&mut state, vec![request(1, 1, 2, vec![keep(&[0])])]);
+    apply(&mut state, vec![request(1, 1, 2, vec![append(&[0])])]);
     let late = apply(&mut state, vec![first]);
     let stale = RequestRejection::StaleSequence {
         found: Sequence::new(1),
         last: Sequence::new(2),
     };
-    assert_eq!((late.outcomes, late.void.len()), (vec![Err(stale)], 2));
+    assert_eq!((late.outcomes, late.discarded.len()), (vec![Err(stale)], 2));
 
-    apply(&mut state, vec![request(1, 2, 1, vec![keep(&[0])])]);
-    let old_life = apply(&mut state, vec![request(1, 1, 3, vec![keep(&[0])])]);
+    apply(&mut state, vec![request(1, 2, 1, vec![append(&[0])])]);
+    let old_incarnation = apply(&mut state, vec![request(1, 1, 3, vec![append(&[0])])]);
     let rejection = RequestRejection::OldIncarnation {
         node: NodeId::new(1),
         found: Incarnation::new(1),
         current: Incarnation::new(2),
     };
-    assert_eq!(old_life.outcomes, [Err(rejection)]);
-    assert_eq!(old_life.void.len(), 1);
+    assert_eq!(old_incarnation.outcomes, [Err(rejection)]);
+    assert_eq!(old_incarnation.discarded.len(), 1);
 }
 
 #[test]
-fn what_is_no_message_is_refused_with_all_that_came_with_it() {
+fn malformed_message_rejects_whole_append() {
     let mut state = ShardState::default();
-    let Command::KeepMessages { view, mut messages } = keep(&[3, 4]) else {
+    let Command::Append {
+        view_revision,
+        mut messages,
+    } = append(&[3, 4])
+    else {
         unreachable!();
     };
-    let at = messages.len() as u64;
+    let position = messages.len() as u64;
     messages.extend([9; 20]);
     let applied = apply(
         &mut state,
@@ -167,85 +196,89 @@ fn what_is_no_message_is_refused_with_all_that_came_with_it() {
             1,
             1,
             1,
-            vec![Command::KeepMessages { view, messages }],
+            vec![Command::Append {
+                view_revision,
+                messages,
+            }],
         )],
     );
     let replies = &applied.outcomes[0].as_ref().unwrap().replies;
     assert_eq!(
         *replies,
-        [Reply::Rejected(Rejection::MalformedMessage { at })]
+        [Reply::Rejected(Rejection::MalformedMessage { position })]
     );
-    assert_eq!(void(&applied), [0, 1]);
+    assert_eq!(discarded(&applied), [0, 1]);
     assert_eq!(state.unreleased_count(), 0);
 }
 
 #[test]
-fn what_is_for_the_cluster_is_refused() {
+fn cluster_state_command_is_rejected() {
     let mut state = ShardState::default();
     let command = Command::RemoveSetting {
         key: String::from("key"),
     };
     let applied = apply(&mut state, vec![request(1, 1, 1, vec![command])]);
     let replies = &applied.outcomes[0].as_ref().unwrap().replies;
-    assert_eq!(*replies, [Reply::Rejected(Rejection::OtherLog)]);
+    assert_eq!(*replies, [Reply::Rejected(Rejection::WrongRaftGroup)]);
 }
 
 #[test]
-fn no_more_is_free_than_there_is_and_nothing_is_needed_again() {
+fn trim_offset_is_monotonic_and_capped_at_end() {
     let mut state = ShardState::default();
-    apply(&mut state, vec![request(1, 1, 1, vec![keep(&[0; 10])])]);
+    apply(&mut state, vec![request(1, 1, 1, vec![append(&[0; 10])])]);
     let mut sequence = 1;
-    let mut free = |state: &mut ShardState, before| {
+    let mut trim = |state: &mut ShardState, before| {
         sequence += 1;
         let before = Offset::new(before);
-        let gone = vec![NodeId::new(9)];
-        let command = Command::FreeMessages {
+        let removed_nodes = vec![NodeId::new(9)];
+        let command = Command::Trim {
             before,
-            gone,
-            ended: Vec::new(),
+            removed_nodes,
+            ended_sessions: Vec::new(),
         };
         apply(state, vec![request(1, 1, sequence, vec![command])]);
-        state.free_before().get()
+        state.trim_offset().get()
     };
     assert_eq!(
-        [4, 2, 99].map(|before| free(&mut state, before)),
+        [4, 2, 99].map(|before| trim(&mut state, before)),
         [4, 4, 10]
     );
 }
 
 fn requests() -> impl Strategy<Value = Vec<Request>> {
     let command = prop_oneof![
-        4 => prop::collection::vec(0..6_u16, 0..4).prop_map(|packets| keep(&packets)),
-        1 => (1..6_u16).prop_map(|packet| Command::ReleaseIds { ids: vec![id(packet)] }),
-        1 => (0..50_u64).prop_map(|before| Command::FreeMessages {
+        4 => prop::collection::vec(0..6_u16, 0..4).prop_map(|packet_ids| append(&packet_ids)),
+        1 => (1..6_u16).prop_map(|packet_id| Command::ReleaseIds { ids: vec![publish_id(packet_id)] }),
+        1 => (0..50_u64).prop_map(|before| Command::Trim {
             before: Offset::new(before),
-            gone: vec![NodeId::new(before % 4)],
-            ended: vec![SessionId::new(before % 16)],
+            removed_nodes: vec![NodeId::new(before % 4)],
+            ended_sessions: vec![SessionId::new(before % 16)],
         }),
     ];
-    let drawn = (
+    let fields = (
         1..4_u64,
         1..3_u64,
         1..6_u64,
         prop::collection::vec(command, 0..3),
     );
-    let drawn =
-        drawn.prop_map(|(node, life, sequence, commands)| request(node, life, sequence, commands));
-    prop::collection::vec(drawn, 1..40)
+    let any_request = fields.prop_map(|(node, incarnation, sequence, commands)| {
+        request(node, incarnation, sequence, commands)
+    });
+    prop::collection::vec(any_request, 1..40)
 }
 
 proptest! {
     #[test]
-    fn a_snapshot_is_the_state(requests in requests()) {
+    fn snapshot_round_trips(requests in requests()) {
         let mut state = ShardState::default();
         for request in requests {
             apply(&mut state, vec![request]);
         }
-        let mut image = state.image();
-        let chunks: Vec<_> = std::iter::from_fn(|| image.next_chunk()).collect();
-        let mut check = ShardChunkValidator::default();
-        chunks.iter().for_each(|chunk| check.take(chunk).unwrap());
-        prop_assert_eq!(check.finish().unwrap(), state.revision());
+        let mut snapshot = state.snapshot();
+        let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
+        let mut validator = ShardChunkValidator::default();
+        chunks.iter().for_each(|chunk| validator.push(chunk).unwrap());
+        prop_assert_eq!(validator.finish().unwrap(), state.revision());
         let restored = ShardState::restore(&chunks).unwrap();
         restored.validate();
         prop_assert_eq!(restored.progress, state.progress);
@@ -254,29 +287,29 @@ proptest! {
     }
 
     #[test]
-    fn messages_are_read_as_they_were_written(
+    fn messages_round_trip(
         messages in prop::collection::vec(
             (prop::option::of(any::<(u64, u16)>()), ".{0,20}", prop::collection::vec(any::<u8>(), 0..50)),
             0..10,
         ),
-        cut in any::<prop::sample::Index>(),
+        start in any::<prop::sample::Index>(),
     ) {
         let mut writer = MessageWriter::default();
         let messages: Vec<_> = messages
             .iter()
-            .map(|(id, topic, rest)| StoredMessage {
-                id: id.map(|(epoch, packet)| of_owner(epoch, packet)),
+            .map(|(id, topic, body)| StoredMessage {
+                id: id.map(|(epoch, packet_id)| publish_id_at_epoch(epoch, packet_id)),
                 topic,
-                rest,
+                body,
             })
             .collect();
         messages.iter().for_each(|message| writer.add(message));
         let bytes = writer.into_bytes();
-        let read: Vec<_> = read_messages(&bytes).map(Result::unwrap).collect();
-        prop_assert_eq!(&read, &messages);
-        // Whatever is there is read without harm.
-        let cut = cut.index(bytes.len() + 1);
-        let whole = read_messages(&bytes[cut..]).take_while(Result::is_ok).count();
-        prop_assert!(whole <= bytes.len());
+        let decoded: Vec<_> = read_messages(&bytes).map(Result::unwrap).collect();
+        prop_assert_eq!(&decoded, &messages);
+        // Decoding from an arbitrary position must terminate without panicking.
+        let start = start.index(bytes.len() + 1);
+        let decoded_count = read_messages(&bytes[start..]).take_while(Result::is_ok).count();
+        prop_assert!(decoded_count <= bytes.len());
     }
 }

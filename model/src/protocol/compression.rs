@@ -1,8 +1,8 @@
-//! Frames made smaller, and back.
+//! LZ4 compression of encoded frames, used for Raft entries.
 //!
-//! The commands of one entry are much alike: topics below the same prefix, one client
-//! after another. An entry is held by the log's cache, by the pages and the buffers of
-//! the store, and by every core, so what is saved is saved several times.
+//! The commands in one entry are very similar (common topic prefixes, consecutive client IDs), so
+//! they compress well. Every core holds an entry in its log cache and in the store's pages and
+//! buffers, which multiplies the saving.
 
 use std::borrow::Cow;
 
@@ -10,57 +10,59 @@ use lz4_flex::block;
 
 use crate::protocol::frame::{self, Format, FrameError};
 
-/// A frame whose body is another frame: how long that is (LE, 32 bits), and an LZ4 block.
-const PACKED: Format = Format::new(*b"QLZ4", 1);
+/// A frame that wraps another frame. Its body is the uncompressed length (`u32`, little-endian)
+/// followed by an LZ4 block.
+const COMPRESSED: Format = Format::new(*b"QLZ4", 1);
 const LENGTH_BYTES: usize = 4;
 
-/// In less than this there is little to repeat.
-const LEAST_BYTES: usize = 512;
-/// LZ4 makes no byte into more.
+/// Smaller frames contain too little repetition to be worth compressing.
+const MIN_COMPRESS_BYTES: usize = 512;
+/// The highest compression ratio that LZ4 can achieve.
 const MAX_RATIO: usize = 255;
 
-/// The frame itself if it does not become smaller by an eighth.
-pub(crate) fn pack(sealed: Vec<u8>) -> Vec<u8> {
-    let Ok(length) = u32::try_from(sealed.len()) else {
-        return sealed;
+/// Compresses a frame, or returns it unchanged if that would save less than an eighth.
+pub(crate) fn compress(encoded: Vec<u8>) -> Vec<u8> {
+    let Ok(length) = u32::try_from(encoded.len()) else {
+        return encoded;
     };
-    if sealed.len() < LEAST_BYTES {
-        return sealed;
+    if encoded.len() < MIN_COMPRESS_BYTES {
+        return encoded;
     }
-    let mut body = vec![0; LENGTH_BYTES + block::get_maximum_output_size(sealed.len())];
+    let mut body = vec![0; LENGTH_BYTES + block::get_maximum_output_size(encoded.len())];
     body[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
-    let Ok(packed) = block::compress_into(&sealed, &mut body[LENGTH_BYTES..]) else {
-        return sealed;
+    let Ok(compressed_len) = block::compress_into(&encoded, &mut body[LENGTH_BYTES..]) else {
+        return encoded;
     };
-    if packed > sealed.len() / 8 * 7 {
-        return sealed;
+    if compressed_len > encoded.len() / 8 * 7 {
+        return encoded;
     }
-    body.truncate(LENGTH_BYTES + packed);
-    frame::seal_raw(PACKED, &body)
+    body.truncate(LENGTH_BYTES + compressed_len);
+    frame::encode_raw(COMPRESSED, &body)
 }
 
-/// What [`pack`] was given. Frames that are not packed are returned as they are.
-pub(crate) fn unpack(bytes: &[u8], limit: usize) -> Result<Cow<'_, [u8]>, FrameError> {
-    if !PACKED.is_kind_of(bytes) {
+/// Reverses [`compress`], producing at most `limit` bytes. Uncompressed frames are returned as they
+/// are.
+pub(crate) fn decompress(bytes: &[u8], limit: usize) -> Result<Cow<'_, [u8]>, FrameError> {
+    if !COMPRESSED.matches_kind(bytes) {
         return Ok(Cow::Borrowed(bytes));
     }
-    let body = frame::open_raw(PACKED, bytes)?;
-    let Some((length, packed)) = body.split_first_chunk::<LENGTH_BYTES>() else {
-        return Err(PACKED.malformed(&"its length is missing"));
+    let body = frame::decode_raw(COMPRESSED, bytes)?;
+    let Some((length, compressed)) = body.split_first_chunk::<LENGTH_BYTES>() else {
+        return Err(COMPRESSED.malformed(&"the uncompressed length is missing"));
     };
     let length = u32::from_le_bytes(*length) as usize;
     if length > limit {
-        return Err(PACKED.too_large(length, limit));
+        return Err(COMPRESSED.too_large(length, limit));
     }
-    // Before so much is allocated.
-    if length / MAX_RATIO > packed.len() {
-        return Err(PACKED.malformed(&"so few bytes do not become so many"));
+    // Reject an impossible length before allocating for it.
+    if length / MAX_RATIO > compressed.len() {
+        return Err(COMPRESSED.malformed(&"the declared length exceeds the maximum LZ4 ratio"));
     }
-    let mut unpacked = vec![0; length];
-    match block::decompress_into(packed, &mut unpacked) {
-        Ok(written) if written == length => Ok(Cow::Owned(unpacked)),
-        Ok(_) => Err(PACKED.malformed(&"it is shorter than it says")),
-        Err(error) => Err(PACKED.malformed(&error)),
+    let mut decompressed = vec![0; length];
+    match block::decompress_into(compressed, &mut decompressed) {
+        Ok(written) if written == length => Ok(Cow::Owned(decompressed)),
+        Ok(_) => Err(COMPRESSED.malformed(&"the decompressed data is shorter than declared")),
+        Err(error) => Err(COMPRESSED.malformed(&error)),
     }
 }
 
@@ -75,27 +77,31 @@ mod tests {
     const TEST: Format = Format::new(*b"TEST", 1);
     const LIMIT: usize = 100_000;
 
-    fn of_topics(count: usize) -> Vec<u8> {
+    fn frame_of_topics(count: usize) -> Vec<u8> {
         let topics: Vec<_> = (0..count).map(|n| format!("site/{n}/state")).collect();
-        frame::seal(TEST, &topics)
+        frame::encode(TEST, &topics)
     }
 
-    /// As [`pack`] seals it.
-    fn packed(length: u32, block: &[u8]) -> Vec<u8> {
-        frame::seal_raw(PACKED, &[&length.to_le_bytes()[..], block].concat())
-    }
-
-    #[test]
-    fn what_repeats_becomes_smaller() {
-        let sealed = of_topics(1_000);
-        let packed = pack(sealed.clone());
-        assert!(packed.len() < sealed.len() / 2, "{} bytes", packed.len());
-        assert_eq!(unpack(&packed, sealed.len()).unwrap(), sealed);
+    /// Builds a frame in the layout that [`compress`] produces.
+    fn compressed_frame(length: u32, block: &[u8]) -> Vec<u8> {
+        frame::encode_raw(COMPRESSED, &[&length.to_le_bytes()[..], block].concat())
     }
 
     #[test]
-    fn what_is_short_or_does_not_repeat_stays_as_it_is() {
-        let short = of_topics(5);
+    fn repetitive_frame_is_compressed() {
+        let encoded = frame_of_topics(1_000);
+        let compressed = compress(encoded.clone());
+        assert!(
+            compressed.len() < encoded.len() / 2,
+            "{} bytes",
+            compressed.len()
+        );
+        assert_eq!(decompress(&compressed, encoded.len()).unwrap(), encoded);
+    }
+
+    #[test]
+    fn short_or_incompressible_frame_is_unchanged() {
+        let short = frame_of_topics(5);
         let noise: Vec<u8> = (0..2_000_u32)
             .flat_map(|n| {
                 n.wrapping_mul(0x9e37_79b9)
@@ -103,50 +109,53 @@ mod tests {
                     .to_le_bytes()
             })
             .collect();
-        for sealed in [short, frame::seal_raw(TEST, &noise)] {
-            assert_eq!(pack(sealed.clone()), sealed);
-            assert!(matches!(unpack(&sealed, 0), Ok(Cow::Borrowed(same)) if same == sealed));
+        for encoded in [short, frame::encode_raw(TEST, &noise)] {
+            assert_eq!(compress(encoded.clone()), encoded);
+            assert!(matches!(decompress(&encoded, 0), Ok(Cow::Borrowed(same)) if same == encoded));
         }
     }
 
     #[test]
-    fn what_becomes_larger_than_allowed_is_refused() {
-        let sealed = of_topics(1_000);
-        let error = unpack(&pack(sealed.clone()), sealed.len() - 1).unwrap_err();
-        assert!(matches!(error, FrameError::TooLarge { len, .. } if len == sealed.len()));
+    fn decompressed_size_limit_is_enforced() {
+        let encoded = frame_of_topics(1_000);
+        let error = decompress(&compress(encoded.clone()), encoded.len() - 1).unwrap_err();
+        assert!(matches!(error, FrameError::TooLarge { len, .. } if len == encoded.len()));
     }
 
     #[test]
-    fn what_it_says_must_be_true() {
-        let sealed = of_topics(1_000);
-        let block = &pack(sealed.clone())[HEADER_BYTES + LENGTH_BYTES..];
-        let length = sealed.len() as u32;
-        assert_eq!(unpack(&packed(length, block), LIMIT).unwrap(), sealed);
-        for wrong in [0, 1, length - 1, length + 1, LIMIT as u32] {
-            unpack(&packed(wrong, block), LIMIT).unwrap_err();
+    fn wrong_declared_length_is_rejected() {
+        let encoded = frame_of_topics(1_000);
+        let block = &compress(encoded.clone())[HEADER_BYTES + LENGTH_BYTES..];
+        let length = encoded.len() as u32;
+        assert_eq!(
+            decompress(&compressed_frame(length, block), LIMIT).unwrap(),
+            encoded
+        );
+        for wrong_length in [0, 1, length - 1, length + 1, LIMIT as u32] {
+            decompress(&compressed_frame(wrong_length, block), LIMIT).unwrap_err();
         }
-        let error = unpack(&packed(LIMIT as u32, &block[..100]), LIMIT).unwrap_err();
-        assert!(error.to_string().contains("so few bytes"), "{error}");
-        let error = unpack(&frame::seal_raw(PACKED, &[1, 2]), LIMIT).unwrap_err();
+        let error = decompress(&compressed_frame(LIMIT as u32, &block[..100]), LIMIT).unwrap_err();
+        assert!(error.to_string().contains("maximum LZ4 ratio"), "{error}");
+        let error = decompress(&frame::encode_raw(COMPRESSED, &[1, 2]), LIMIT).unwrap_err();
         assert!(error.to_string().contains("length"), "{error}");
     }
 
     proptest! {
         #[test]
-        fn survives(body in prop::collection::vec(0..4_u8, 0..4_000)) {
-            let sealed = frame::seal_raw(TEST, &body);
-            let packed = pack(sealed.clone());
-            prop_assert!(packed.len() <= sealed.len());
-            prop_assert_eq!(&*unpack(&packed, sealed.len()).unwrap(), &*sealed);
+        fn compression_round_trips(body in prop::collection::vec(0..4_u8, 0..4_000)) {
+            let encoded = frame::encode_raw(TEST, &body);
+            let compressed = compress(encoded.clone());
+            prop_assert!(compressed.len() <= encoded.len());
+            prop_assert_eq!(&*decompress(&compressed, encoded.len()).unwrap(), &*encoded);
         }
 
         #[test]
-        fn garbage_is_an_error(
+        fn garbage_is_rejected_or_has_declared_length(
             length in 0..20_000_u32,
             block in prop::collection::vec(any::<u8>(), 0..200),
         ) {
-            if let Ok(unpacked) = unpack(&packed(length, &block), LIMIT) {
-                prop_assert_eq!(unpacked.len(), length as usize);
+            if let Ok(decompressed) = decompress(&compressed_frame(length, &block), LIMIT) {
+                prop_assert_eq!(decompressed.len(), length as usize);
             }
         }
     }

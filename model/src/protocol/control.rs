@@ -1,4 +1,5 @@
-//! What members ask each other about membership, and how it is sealed.
+//! The control protocol: RPCs between cluster members for membership changes, lease renewal,
+//! certificate renewal and admin queries.
 
 use std::time::Duration;
 
@@ -9,178 +10,181 @@ use crate::session::client_id::ClientId;
 use crate::topic::filter::TopicFilter;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Maximum age of a leader's decision that a lease has expired when it becomes an entry. Shorter
-/// than any election, after which another leader may have renewed the lease.
-pub const JUDGED_WITHIN: Duration = Duration::from_millis(500);
+/// Maximum age of the leader's decision that a lease has expired, at the time it becomes a Raft
+/// entry. Shorter than any election, after which another leader may have renewed the lease.
+pub const MAX_EXPIRY_DECISION_AGE: Duration = Duration::from_millis(500);
 
 const CONTROL_REQUEST: Format = Format::new(*b"QCRQ", 1);
-const CONTROL_ANSWER: Format = Format::new(*b"QCAN", 1);
+const CONTROL_RESPONSE: Format = Format::new(*b"QCAN", 1);
 
-/// What members ask of each other.
+/// A request from one member to another.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ControlRequest {
-    /// How are you?
+    /// To any node: report its status.
     Report,
-    /// To the leader: this core is to leave.
+    /// To the leader: remove `node`, which is leaving voluntarily.
     Leave { node: NodeId },
-    /// To the leader: the named node is gone and is to be removed.
+    /// To the leader: remove the named node, which is unreachable.
     ForceLeave { name: NodeName },
-    /// To a voter, from the leader: take over.
-    TakeOver,
-    /// To the leader: these lives have been heard of just now.
-    Renew { lives: Vec<Origin> },
-    /// To the leader: so far these nodes have heeded what was decided.
-    Progress { heeded: Vec<(NodeId, Revision)> },
-    /// To the leader: what has every node heeded? Held back until it is more than that.
+    /// From the leader to a voter: take over leadership.
+    TransferLeader,
+    /// To the leader: renew the leases of these incarnations, which have just been heard from.
+    RenewLeases { incarnations: Vec<Origin> },
+    /// To the leader: the revision that each of these nodes has applied.
+    Progress { applied: Vec<(NodeId, Revision)> },
+    /// To the leader: long-poll until the visibility watermark (the highest revision that every
+    /// node with a lease has applied) exceeds `known`.
     Watermark { known: Revision },
-    /// To any core: does this node need another certificate?
-    Certify { held: Box<HeldCredentials> },
-    /// To any core: which clients are served, from that id on?
+    /// To any core: issue new credentials if those in `held` need renewal.
+    RenewCertificate { held: Box<HeldCredentials> },
+    /// To any core: list clients and their owning nodes, starting at the client ID `from`.
     Clients { from: String, limit: u32 },
-    /// To the node that serves them: what is there to be said of these clients?
-    Describe { clients: Vec<ClientId> },
-    /// To any core: which shards of the message log does it lead?
+    /// To the node that owns these clients: report their details.
+    DescribeClients { clients: Vec<ClientId> },
+    /// To any core: list the message log shards that it leads.
     LedShards,
-    /// To any core: what does its clock say?
+    /// To any core: read its wall clock.
     Time,
-    /// To any core: which sessions are kept, from that id on?
+    /// To any core: list persistent sessions, starting at the client ID `from`.
     Sessions { from: String, limit: u32 },
-    /// The same of those with the most messages before them.
-    NeediestSessions { limit: u32 },
+    /// To any core: list the persistent sessions that lag furthest behind the message log.
+    SessionsByBacklog { limit: u32 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ControlResponse {
     Report(NodeReport),
-    /// The removal is decided and under way.
+    /// The removal has been committed and is in progress.
     Leaving,
-    /// The node is a member no more.
-    Gone,
-    /// The leader would leave: it has to hand over first.
-    YouLead,
-    TakingOver,
+    /// The node is no longer a member.
+    Removed,
+    /// The node that wants to leave is the leader and must transfer leadership first.
+    MustTransferLeader,
+    TransferAccepted,
     Refused(ControlRefusal),
-    /// A majority follows this leader, and it has taken note of these lives. The others are
-    /// over.
-    Renewed {
-        lives: Vec<Origin>,
-        /// What was decided before that.
-        decided: Revision,
+    /// The leader has confirmed its leadership with a quorum and renewed these leases. Requested
+    /// incarnations that are not listed have expired.
+    LeasesRenewed {
+        incarnations: Vec<Origin>,
+        /// The revision that was committed when the leases were renewed.
+        committed: Revision,
     },
     Watermark(Revision),
-    /// None if what the node has is as good as new.
-    Certified(Option<IssuedCredentials>),
+    /// New credentials, or `None` if the node's current ones need no renewal.
+    Credentials(Option<IssuedCredentials>),
     Clients(ClientReports),
-    /// Those that are there.
-    Described(Vec<ClientReport>),
+    /// Reports for those of the requested clients that the node knows.
+    ClientDetails(Vec<ClientReport>),
     LedShards(Vec<ShardLeaderReport>),
     Time(Timestamp),
     Sessions(SessionReports),
 }
 
-/// A shard of the message log, by its leader's account.
+/// A shard of the message log, as reported by its leader.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ShardLeaderReport {
-    pub number: u8,
-    /// All who have a part in it, with a vote or without.
+    pub shard: u8,
+    /// All voters and learners of the shard's Raft group.
     pub nodes: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClientReports {
     pub clients: Vec<(ClientId, NodeId)>,
-    /// Of all that there are.
+    /// The number of clients in the cluster, not only on this page.
     pub total: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionReports {
     pub sessions: Vec<SessionReport>,
-    /// Of all that there are.
+    /// The number of persistent sessions in the cluster, not only on this page.
     pub total: u64,
 }
 
-/// A session that the cluster keeps.
+/// The state of a persistent session, for the admin API.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionReport {
     pub client: ClientId,
-    /// Where its client is connected.
+    /// The node that the client is connected to, if any.
     pub node: Option<NodeId>,
-    /// When it is over, if its client stays away.
-    pub ends: Option<Timestamp>,
-    /// Messages in the log that it is not past; not all of them are for it.
-    pub behind: u64,
-    /// Those that are for it; none if nobody has counted them.
-    pub waiting: Option<SessionBacklog>,
+    /// When the session expires unless the client reconnects.
+    pub expires: Option<Timestamp>,
+    /// The number of log messages after the session's cursors, whether or not they match its
+    /// subscriptions.
+    pub lag: u64,
+    /// The unconsumed messages that match its subscriptions. `None` if they have not been counted.
+    pub backlog: Option<SessionBacklog>,
     pub subscriptions: u64,
-    /// The first of its topic filters, if nobody else was asked about.
+    /// The first few topic filters. Filled only when a single session was requested.
     pub filters: Vec<TopicFilter>,
 }
 
-/// What the log has for a client.
+/// The messages in the log that are waiting for one session.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionBacklog {
     pub messages: u64,
     pub bytes: u64,
-    /// There may be more if not.
-    pub is_all: bool,
+    /// If false, the counts are lower bounds.
+    pub complete: bool,
 }
 
-/// What a node knows of a client that it serves.
+/// The state of a client, as reported by the node that owns it.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClientReport {
     pub client: ClientId,
-    /// None if it is not connected.
+    /// The client's network address, or `None` if it is disconnected.
     pub address: Option<String>,
     pub user: Option<String>,
-    /// The version of MQTT.
+    /// The MQTT version.
     pub protocol: String,
-    /// How long it may be silent while it is connected; 0 if for ever.
+    /// How long the connection may be idle, in seconds. 0 means no limit.
     pub keepalive_timeout_s: u32,
     pub expiry_s: u32,
     pub subscriptions: u64,
     pub queued: u64,
     pub inflight: u64,
-    /// The first of its topic filters, if nobody else was asked about.
+    /// The first few topic filters. Filled only when a single client was requested.
     pub filters: Vec<TopicFilter>,
 }
 
-/// The credentials that a node has.
+/// Describes the credentials that a node currently holds.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct HeldCredentials {
-    /// The serial of the authority that made its certificate.
+    /// The serial of the CA that signed the node's certificate.
     pub signer: u32,
-    /// The serials of those that it trusts.
+    /// The serials of the CAs that the node trusts.
     pub trusted: Vec<u32>,
     pub issued: Timestamp,
 }
 
+/// A new node certificate, with the CA certificates to trust.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct IssuedCredentials {
     pub certificate: Vec<u8>,
-    /// By serial; the first of them made the certificate.
+    /// Serial and certificate of each trusted CA. The first one signed `certificate`.
     pub authorities: Vec<(u32, Vec<u8>)>,
     pub issued: Timestamp,
 }
 
-/// What a node is to the cluster at the moment.
+/// A core's current Raft role, or a replicant's readiness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Role {
     Learner,
     Follower,
     Candidate,
     Leader,
-    /// The Raft group's task has ended.
+    /// The core's Raft task has stopped.
     Stopped,
-    /// A replicant that serves.
+    /// A replicant that is serving clients.
     Ready,
-    /// A replicant whose view is not complete, or far behind.
+    /// A replicant whose view is incomplete or far behind.
     CatchingUp,
-    /// A replicant that may have been given up by the cluster.
+    /// A replicant whose lease may have expired.
     Fenced,
 }
 
-/// What a node says of itself.
+/// A node's status, as reported by the node itself.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeReport {
     pub node: NodeId,
@@ -191,41 +195,42 @@ pub struct NodeReport {
     pub applied: u64,
     pub last_log: u64,
     pub version: String,
-    /// The serial of the authority that made its certificate.
+    /// The serial of the CA that signed the node's certificate.
     pub authority: u32,
-    /// The serial of the newest authority that it trusts.
+    /// The serial of the newest CA that the node trusts.
     pub trusted: u32,
-    /// Connected clients; none where it serves none.
+    /// The number of connected clients, or `None` if the node does not serve clients.
     pub clients: Option<u64>,
 }
 
+/// Why a control request failed.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum ControlRefusal {
-    #[error("the node that was asked does not lead")]
+    #[error("the contacted node is not the leader")]
     NotLeader { leader: Option<NodeId> },
     #[error("there is no node {name} in the cluster")]
     UnknownNode { name: NodeName },
     #[error("{detail}")]
     NotAllowed { detail: String },
-    #[error("the cluster cannot decide now: {detail}")]
-    Undecided { detail: String },
+    #[error("the cluster is unavailable: {detail}")]
+    Unavailable { detail: String },
     #[error("the request is malformed: {detail}")]
     Malformed { detail: String },
 }
 
-macro_rules! sealed {
+macro_rules! impl_codec {
     ($type:ty, $format:expr) => {
         impl $type {
             pub fn encode(&self) -> Vec<u8> {
-                frame::seal($format, self)
+                frame::encode($format, self)
             }
 
             pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-                frame::open($format, bytes)
+                frame::decode($format, bytes)
             }
         }
     };
 }
 
-sealed!(ControlRequest, CONTROL_REQUEST);
-sealed!(ControlResponse, CONTROL_ANSWER);
+impl_codec!(ControlRequest, CONTROL_REQUEST);
+impl_codec!(ControlResponse, CONTROL_RESPONSE);

@@ -1,14 +1,15 @@
-//! What a replicant and its core tell each other.
+//! The feed protocol, with which a replicant replicates the cluster view from a core by long
+//! polling.
 //!
 //! ```text
-//! Follow(after r) ── held back until there is more than r ──> Steps(r+1 ..= s)
+//! Poll(after r) ── held until there is a revision beyond r ──> Update(r+1 ..= s)
 //!      ^                                                          |
-//!      `──────────────── folded, checked against the digest <─────'
+//!      `─────────── applied and checked against the digest <──────'
 //! ```
 //!
-//! A replicant asks again as soon as it has what it asked for. So one that is slow gets
-//! more at a time and costs the others nothing, and the question says at once how far it
-//! is and that it lives.
+//! A replicant polls again as soon as it has applied an update. A slow replicant therefore receives
+//! larger updates without delaying others, and each poll doubles as a progress report and a
+//! heartbeat.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -18,22 +19,22 @@ use crate::protocol::frame::{self, Format, FrameError};
 use crate::state::change::Change;
 use crate::state::notice::Notice;
 
-/// The target of log events, at level `trace`, that tell which view a node has at which revision:
-/// all nodes have the same one.
-pub const VIEW_EVENTS: &str = "quorate_views";
+/// The target of `trace` events that log a node's view digest at each revision, used to check that
+/// all nodes agree.
+pub const VIEW_LOG_TARGET: &str = "quorate_views";
 
 const REQUEST: Format = Format::new(*b"QFRQ", 1);
-const ANSWER: Format = Format::new(*b"QFAN", 1);
+const RESPONSE: Format = Format::new(*b"QFAN", 1);
 const CHANGES: Format = Format::new(*b"QCHG", 1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum FeedRequest {
-    Follow(FeedPoll),
-    /// A view to begin with, piece by piece. The first one is 0, and makes a new one.
+    Poll(FeedPoll),
+    /// Fetches one chunk of a snapshot of the view. Requesting chunk 0 starts a new snapshot.
     Snapshot {
-        piece: u32,
-        /// As in [`Follow`].
-        moment: u64,
+        chunk: u32,
+        /// See `FeedPoll::poll_seq`.
+        poll_seq: u64,
     },
     /// An encoded [`Request`](crate::state::command::Request) for the leader.
     Propose {
@@ -43,25 +44,27 @@ pub enum FeedRequest {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FeedPoll {
-    /// What the view holds.
+    /// The revision of the replicant's view.
     pub after: Revision,
-    /// The chain up to there: it tells another history from this one.
-    pub chain: Digest,
-    /// Bytes of the next entry's changes already received as [`Steps::partial`].
+    /// The chain hash of all entries up to `after`. Detects a replicant with a different history.
+    pub chain_hash: Digest,
+    /// Bytes of the next entry's changes already received through `FeedUpdate::partial`.
     pub offset: u64,
-    /// Up to where this node has acted on what it was told.
-    pub heeded: Revision,
-    /// The highest watermark that it was told.
+    /// The revision up to which the replicant has acted on the changes that it received.
+    pub applied: Revision,
+    /// The highest visibility watermark that the replicant has received.
     pub watermark: Revision,
-    /// Names the moment of this question to whoever asks it.
-    pub moment: u64,
+    /// Identifies this poll. The core echoes it in `FeedUpdate::leased_poll_seq`, so that the
+    /// replicant can count its lease from the time it sent the poll.
+    pub poll_seq: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum FeedResponse {
-    Steps(FeedUpdate),
-    StartOver(ResyncReason),
-    Piece {
+    Update(FeedUpdate),
+    /// The replicant must discard its view and fetch a snapshot.
+    Resync(ResyncReason),
+    SnapshotChunk {
         bytes: Vec<u8>,
         is_last: bool,
     },
@@ -72,79 +75,81 @@ pub enum FeedResponse {
     Refused(FeedRefusal),
 }
 
-/// All that happened from where the replicant was up to `revision`.
+/// All changes after the polled revision, up to and including `revision`.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FeedUpdate {
     pub revision: Revision,
-    pub chain: Digest,
-    /// Of the view that comes of it; none if there is no step.
+    pub chain_hash: Digest,
+    /// The digest of the view after applying `changes`. `None` if the update contains no entries.
     pub digest: Option<Digest>,
-    /// As [`encode_changes`] made them; entries that changed nothing have none.
-    /// The first one starts at [`Follow::offset`].
+    /// One [`encode_changes`] frame per entry that changed the view. The first starts at byte
+    /// `FeedPoll::offset`.
     pub changes: Vec<Vec<u8>>,
-    /// The next page of an entry too large for one response; if not empty, there are no steps.
+    /// The next page of an entry too large for one response. If this is not empty, `changes` is.
     /// The last page arrives in `changes`.
     pub partial: Vec<u8>,
     pub notices: Vec<Notice>,
-    /// How far the core is. All that was decided before the lease was granted is in it.
-    pub end: Revision,
-    /// All nodes that serve clients have heeded that much.
+    /// The core's latest revision. It covers everything committed before the lease was granted.
+    pub core_revision: Revision,
+    /// The visibility watermark: every node that serves clients has applied this revision.
     pub watermark: Revision,
-    /// The latest question of this replicant that the leader knows of; none yet.
-    pub leased: Option<u64>,
+    /// The `poll_seq` of the latest poll for which the leader has renewed this replicant's lease,
+    /// if any.
+    pub leased_poll_seq: Option<u64>,
 }
 
-/// Why a replicant cannot go on from where it is.
+/// Why a replicant cannot continue from its current revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum ResyncReason {
-    #[error("it is too far behind for what the core still has")]
+    #[error("the replicant is behind the oldest change that the core still holds")]
     TooFarBehind,
-    #[error("it has a history that the core does not know")]
-    OtherHistory,
+    #[error("the replicant's history differs from the core's")]
+    HistoryMismatch,
 }
 
+/// Why a core rejected a feed request.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum FeedRefusal {
     #[error("the request is malformed: {detail}")]
     Malformed { detail: String },
-    #[error("no piece {piece} of a snapshot was begun")]
-    NoSuchPiece { piece: u32 },
-    #[error("this node may not ask for that: {detail}")]
+    #[error("no snapshot transfer with chunk {chunk} is in progress")]
+    NoSuchChunk { chunk: u32 },
+    #[error("this node is not allowed to make the request: {detail}")]
     NotAllowed { detail: String },
-    #[error("the cluster cannot decide now: {detail}")]
-    Undecided { detail: String },
+    #[error("the cluster is unavailable: {detail}")]
+    Unavailable { detail: String },
     #[error("{bytes} bytes exceed the limit of {limit}")]
     TooLarge { bytes: u64, limit: u64 },
-    #[error("this core leads, and has no time for large snapshots if another one has")]
-    Leads,
+    #[error("this core is the leader; fetch large snapshots from another core if possible")]
+    LeaderBusy,
 }
 
 impl FeedRequest {
     pub fn encode(&self) -> Vec<u8> {
-        frame::seal(REQUEST, self)
+        frame::encode(REQUEST, self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
         frame::check_size(REQUEST, bytes, 2 * MAX_ENTRY_BYTES)?;
-        frame::open(REQUEST, bytes)
+        frame::decode(REQUEST, bytes)
     }
 }
 
 impl FeedResponse {
     pub fn encode(&self) -> Vec<u8> {
-        frame::seal(ANSWER, self)
+        frame::encode(RESPONSE, self)
     }
 
-    /// Answers come from a core, and are as large as it found right.
+    /// Applies no size limit: responses come from a core, which chooses their size.
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        frame::open(ANSWER, bytes)
+        frame::decode(RESPONSE, bytes)
     }
 }
 
 pub fn encode_changes(changes: &Vec<Change>) -> Vec<u8> {
-    frame::seal(CHANGES, changes)
+    frame::encode(CHANGES, changes)
 }
 
 pub fn decode_changes(bytes: &[u8]) -> Result<Vec<Change>, FrameError> {
-    frame::open(CHANGES, bytes)
+    frame::decode(CHANGES, bytes)
 }

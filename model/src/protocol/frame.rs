@@ -1,13 +1,13 @@
-//! One sealed format for everything that touches a disk or a wire.
+//! The versioned, checksummed frame format for data written to disk or sent between nodes.
 //!
 //! ```text
 //! 0      4        6     8                 16
 //! | kind | version | 0 0 | xxh3-64 (LE)    | body, aligned to 16 ...
 //! ```
 //!
-//! The checksum covers kind, version and body, so that a flipped bit anywhere
-//! is told apart from a format that this build does not know. Bodies are rkyv
-//! archives: they are copied to aligned memory and validated before access.
+//! The checksum covers kind, version and body, so corruption can be distinguished from a version
+//! that this build does not support. Bodies are normally rkyv archives, which are aligned and
+//! validated before access.
 
 use std::fmt;
 
@@ -19,13 +19,13 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Bytes before the body.
+/// The size of the frame header.
 pub const HEADER_BYTES: usize = 16;
 
-/// No type that is archived here needs more.
+/// The largest alignment that any archived type requires.
 const BODY_ALIGNMENT: usize = 16;
 
-/// What a frame holds: four letters and the version of the body's layout.
+/// Identifies a frame's content: a four-letter tag and the version of the body's layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Format {
     pub kind: [u8; 4],
@@ -35,9 +35,9 @@ pub struct Format {
 /// Why bytes are not a frame of the expected format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("{kind}: {len} bytes are too few for a frame; the data was cut short")]
+    #[error("{kind}: the frame is truncated: {len} bytes is shorter than its header")]
     Truncated { kind: String, len: usize },
-    #[error("{kind}: {len} bytes are more than the {limit} that are allowed")]
+    #[error("{kind}: {len} bytes exceed the limit of {limit}")]
     TooLarge {
         kind: String,
         len: usize,
@@ -46,19 +46,21 @@ pub enum FrameError {
     #[error("expected a frame of kind {expected}, found {found}")]
     WrongKind { expected: String, found: String },
     #[error(
-        "{kind}: written in format version {found}, this build knows up to {known}; \
-         nothing was changed: run the version that wrote it, or a later one"
+        "{kind}: written in format version {found}, but this build supports up to {supported}; \
+nothing was changed: run the version that wrote it, or a later one"
     )]
     NewerVersion {
         kind: String,
         found: u16,
-        known: u16,
+        supported: u16,
     },
-    #[error("{kind}: format version {found} is no longer supported, the oldest known is {known}")]
+    #[error(
+        "{kind}: format version {found} is no longer supported; the oldest supported is {supported}"
+    )]
     OlderVersion {
         kind: String,
         found: u16,
-        known: u16,
+        supported: u16,
     },
     #[error("{kind}: the checksum does not match; the data is corrupt")]
     Checksum { kind: String },
@@ -75,8 +77,8 @@ impl Format {
         kind_name(&self.kind)
     }
 
-    /// Whether these bytes say that they are of this kind; nothing else is checked.
-    pub(crate) fn is_kind_of(self, bytes: &[u8]) -> bool {
+    /// Whether `bytes` start with this format's tag. Nothing else is checked.
+    pub(crate) fn matches_kind(self, bytes: &[u8]) -> bool {
         bytes.starts_with(&self.kind)
     }
 
@@ -102,8 +104,8 @@ impl Format {
     }
 }
 
-/// Seals `value` into a frame.
-pub fn seal<T>(format: Format, value: &T) -> Vec<u8>
+/// Serialises `value` with rkyv into a frame.
+pub fn encode<T>(format: Format, value: &T) -> Vec<u8>
 where
     T: for<'a> Serialize<HighSerializer<Vec<u8>, ArenaHandle<'a>, Panic>>,
 {
@@ -113,8 +115,8 @@ where
     bytes
 }
 
-/// Seals bytes that carry their own structure.
-pub fn seal_raw(format: Format, body: &[u8]) -> Vec<u8> {
+/// Wraps an already encoded body in a frame.
+pub fn encode_raw(format: Format, body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
     bytes.resize(HEADER_BYTES, 0);
     bytes.extend_from_slice(body);
@@ -122,32 +124,32 @@ pub fn seal_raw(format: Format, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Opens a frame: header and checksum first, then validated access.
-pub fn open<T>(format: Format, bytes: &[u8]) -> Result<T, FrameError>
+/// Verifies a frame's header and checksum, then validates and deserialises its body.
+pub fn decode<T>(format: Format, bytes: &[u8]) -> Result<T, FrameError>
 where
     T: Archive,
     T::Archived:
         for<'a> CheckBytes<HighValidator<'a, Error>> + Deserialize<T, HighDeserializer<Error>>,
 {
-    view::<T, _>(format, bytes, |archived| {
+    with_archived::<T, _>(format, bytes, |archived| {
         rkyv::deserialize::<T, Error>(archived)
     })?
     .map_err(|error| format.malformed(&error))
 }
 
-/// Checks all that [`open`] checks and shows the body in place, without a copy
-/// of what it holds.
-pub fn view<T, R>(
+/// Performs the same checks as [`decode`], but passes the archived body to `inspect` instead of
+/// deserialising it.
+pub fn with_archived<T, R>(
     format: Format,
     bytes: &[u8],
-    look: impl FnOnce(&T::Archived) -> R,
+    inspect: impl FnOnce(&T::Archived) -> R,
 ) -> Result<R, FrameError>
 where
     T: Archive,
     T::Archived: for<'a> CheckBytes<HighValidator<'a, Error>>,
 {
-    let body = open_raw(format, bytes)?;
-    // Slices from a disk or a wire start anywhere; archives need alignment.
+    let body = decode_raw(format, bytes)?;
+    // Slices from disk or the network may be unaligned, but rkyv requires alignment.
     let mut copy = AlignedVec::<BODY_ALIGNMENT>::new();
     let aligned = if body.as_ptr().addr().is_multiple_of(BODY_ALIGNMENT) {
         body
@@ -156,51 +158,53 @@ where
         &copy
     };
     let archived = rkyv::access::<T::Archived, Error>(aligned);
-    archived.map(look).map_err(|error| format.malformed(&error))
+    archived
+        .map(inspect)
+        .map_err(|error| format.malformed(&error))
 }
 
-/// Opens a frame whose body carries its own structure.
-pub fn open_raw(format: Format, bytes: &[u8]) -> Result<&[u8], FrameError> {
+/// Verifies a frame's header and checksum, and returns its body uninterpreted.
+pub fn decode_raw(format: Format, bytes: &[u8]) -> Result<&[u8], FrameError> {
     let kind = || format.name();
     let Some((header, body)) = bytes.split_at_checked(HEADER_BYTES) else {
         let len = bytes.len();
         return Err(FrameError::Truncated { kind: kind(), len });
     };
-    let found = [header[0], header[1], header[2], header[3]];
-    if found != format.kind {
+    let found_kind = [header[0], header[1], header[2], header[3]];
+    if found_kind != format.kind {
         return Err(FrameError::WrongKind {
             expected: kind(),
-            found: kind_name(&found),
+            found: kind_name(&found_kind),
         });
     }
     let version = u16::from_le_bytes([header[4], header[5]]);
-    // The checksum of an unknown version is verified with its own number: bit
-    // rot in the version field must not read as "written by a newer build".
-    let written = Format::new(found, version);
-    let sum = u64::from_le_bytes([
+    // Verify the checksum with the version found in the header, before comparing versions: a
+    // corrupt version field must not be reported as "written by a newer build".
+    let found_format = Format::new(found_kind, version);
+    let checksum = u64::from_le_bytes([
         header[8], header[9], header[10], header[11], header[12], header[13], header[14],
         header[15],
     ]);
-    if sum != written.checksum(body) || header[6..8] != [0, 0] {
+    if checksum != found_format.checksum(body) || header[6..8] != [0, 0] {
         return Err(FrameError::Checksum { kind: kind() });
     }
-    let known = format.version;
-    match version.cmp(&known) {
+    let supported = format.version;
+    match version.cmp(&supported) {
         std::cmp::Ordering::Equal => Ok(body),
         std::cmp::Ordering::Greater => Err(FrameError::NewerVersion {
             kind: kind(),
             found: version,
-            known,
+            supported,
         }),
         std::cmp::Ordering::Less => Err(FrameError::OlderVersion {
             kind: kind(),
             found: version,
-            known,
+            supported,
         }),
     }
 }
 
-/// Refuses bytes beyond `limit` before anything is read from them.
+/// Rejects input larger than `limit`, before it is parsed.
 pub fn check_size(format: Format, bytes: &[u8], limit: usize) -> Result<(), FrameError> {
     if bytes.len() > limit {
         return Err(format.too_large(bytes.len(), limit));
@@ -209,14 +213,14 @@ pub fn check_size(format: Format, bytes: &[u8], limit: usize) -> Result<(), Fram
 }
 
 fn write_header(format: Format, bytes: &mut [u8]) {
-    let sum = format.checksum(&bytes[HEADER_BYTES..]);
+    let checksum = format.checksum(&bytes[HEADER_BYTES..]);
     bytes[0..4].copy_from_slice(&format.kind);
     bytes[4..6].copy_from_slice(&format.version.to_le_bytes());
-    bytes[8..16].copy_from_slice(&sum.to_le_bytes());
+    bytes[8..16].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Four letters where they are letters, else their hexadecimal form: found
-/// kinds come from anywhere and end up in terminals.
+/// Formats a tag as text if it is alphanumeric, otherwise in hexadecimal: tags can come from
+/// untrusted input and end up on terminals.
 fn kind_name(kind: &[u8; 4]) -> String {
     if kind.iter().all(u8::is_ascii_alphanumeric) {
         kind.iter().map(|byte| char::from(*byte)).collect()
@@ -233,53 +237,53 @@ mod tests {
     const TEST: Format = Format::new(*b"TEST", 2);
 
     #[test]
-    fn opens_what_it_sealed_at_any_alignment() {
+    fn round_trips_at_any_alignment() {
         let value = vec![
             String::from("a"),
             String::from("longer than inline strings"),
         ];
-        let sealed = seal(TEST, &value);
+        let encoded = encode(TEST, &value);
         for offset in 0..16 {
             let mut shifted = vec![0xee; offset];
-            shifted.extend_from_slice(&sealed);
-            let opened: Vec<String> = open(TEST, &shifted[offset..]).unwrap();
-            assert_eq!(opened, value);
+            shifted.extend_from_slice(&encoded);
+            let decoded: Vec<String> = decode(TEST, &shifted[offset..]).unwrap();
+            assert_eq!(decoded, value);
         }
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_an_error() {
-        let sealed = seal(TEST, &String::from("a value that is long enough to matter"));
-        for bit in 0..sealed.len() * 8 {
-            let mut broken = sealed.clone();
-            broken[bit / 8] ^= 1 << (bit % 8);
-            open::<String>(TEST, &broken).unwrap_err();
+    fn every_bit_flip_and_truncation_is_detected() {
+        let encoded = encode(TEST, &String::from("a value that is long enough to matter"));
+        for bit in 0..encoded.len() * 8 {
+            let mut corrupt = encoded.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            decode::<String>(TEST, &corrupt).unwrap_err();
         }
-        for len in 0..sealed.len() {
-            open::<String>(TEST, &sealed[..len]).unwrap_err();
+        for len in 0..encoded.len() {
+            decode::<String>(TEST, &encoded[..len]).unwrap_err();
         }
     }
 
     #[test]
-    fn versions_and_kinds_are_told_apart() {
-        let newer = seal(Format::new(*b"TEST", 3), &7_u32);
-        let older = seal(Format::new(*b"TEST", 1), &7_u32);
-        let other = seal(Format::new([0, 1, 2, 3], 2), &7_u32);
-        let problem = |bytes: &[u8]| open::<u32>(TEST, bytes).unwrap_err();
+    fn version_and_kind_mismatches_have_distinct_errors() {
+        let newer = encode(Format::new(*b"TEST", 3), &7_u32);
+        let older = encode(Format::new(*b"TEST", 1), &7_u32);
+        let other = encode(Format::new([0, 1, 2, 3], 2), &7_u32);
+        let decode_error = |bytes: &[u8]| decode::<u32>(TEST, bytes).unwrap_err();
         assert!(matches!(
-            problem(&newer),
+            decode_error(&newer),
             FrameError::NewerVersion {
                 found: 3,
-                known: 2,
+                supported: 2,
                 ..
             }
         ));
         assert!(matches!(
-            problem(&older),
+            decode_error(&older),
             FrameError::OlderVersion { found: 1, .. }
         ));
         assert_eq!(
-            problem(&other).to_string(),
+            decode_error(&other).to_string(),
             "expected a frame of kind TEST, found 0x00010203"
         );
     }

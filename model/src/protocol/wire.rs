@@ -1,4 +1,5 @@
-//! How commands and their outcomes travel and rest: versioned, checked, bounded.
+//! Encodes batches (Raft entries), requests and request outcomes as checksummed frames, and
+//! enforces size limits when decoding them.
 
 use crate::limits::{MAX_ENTRY_BYTES, MAX_REQUESTS};
 use crate::protocol::frame::{Format, FrameError};
@@ -11,33 +12,34 @@ const REQUEST: Format = Format::new(*b"QREQ", 1);
 const OUTCOME: Format = Format::new(*b"QOUT", 1);
 
 pub fn encode_batch(batch: &Batch) -> Vec<u8> {
-    frame::seal(BATCH, batch)
+    frame::encode(BATCH, batch)
 }
 
-/// The same batch in fewer bytes, if there are any to be saved.
-pub fn pack_batch(encoded: Vec<u8>) -> Vec<u8> {
-    compression::pack(encoded)
+/// Compresses an encoded batch, if that makes it sufficiently smaller.
+pub fn compress_batch(encoded: Vec<u8>) -> Vec<u8> {
+    compression::compress(encoded)
 }
 
-/// Of a batch that is packed or not.
+/// Decodes a batch, whether or not it is compressed.
 pub fn decode_batch(bytes: &[u8]) -> Result<Batch, FrameError> {
     frame::check_size(BATCH, bytes, MAX_ENTRY_BYTES)?;
-    let bytes = compression::unpack(bytes, MAX_ENTRY_BYTES)?;
-    let batch: Batch = frame::open(BATCH, &bytes)?;
-    check_requests(batch.requests.len())?;
+    let bytes = compression::decompress(bytes, MAX_ENTRY_BYTES)?;
+    let batch: Batch = frame::decode(BATCH, &bytes)?;
+    check_request_count(batch.requests.len())?;
     Ok(batch)
 }
 
-/// Whether [`decode_batch`] would succeed, at less than half of the cost.
+/// Checks whether [`decode_batch`] would succeed, at less than half the cost.
 pub fn check_batch(bytes: &[u8]) -> Result<(), FrameError> {
     frame::check_size(BATCH, bytes, MAX_ENTRY_BYTES)?;
-    let bytes = compression::unpack(bytes, MAX_ENTRY_BYTES)?;
-    let requests = frame::view::<Batch, _>(BATCH, &bytes, |batch| batch.requests.len())?;
-    check_requests(requests)
+    let bytes = compression::decompress(bytes, MAX_ENTRY_BYTES)?;
+    let request_count =
+        frame::with_archived::<Batch, _>(BATCH, &bytes, |batch| batch.requests.len())?;
+    check_request_count(request_count)
 }
 
-fn check_requests(requests: usize) -> Result<(), FrameError> {
-    if requests > MAX_REQUESTS {
+fn check_request_count(request_count: usize) -> Result<(), FrameError> {
+    if request_count > MAX_REQUESTS {
         return Err(FrameError::Malformed {
             kind: "QBAT".to_owned(),
             detail: format!("more than {MAX_REQUESTS} requests in one entry"),
@@ -47,21 +49,20 @@ fn check_requests(requests: usize) -> Result<(), FrameError> {
 }
 
 pub fn encode_request(request: &Request) -> Vec<u8> {
-    frame::seal(REQUEST, request)
+    frame::encode(REQUEST, request)
 }
 
 pub fn decode_request(bytes: &[u8]) -> Result<Request, FrameError> {
     frame::check_size(REQUEST, bytes, MAX_ENTRY_BYTES)?;
-    frame::open(REQUEST, bytes)
+    frame::decode(REQUEST, bytes)
 }
 
 pub fn encode_outcome(outcome: &RequestOutcome) -> Vec<u8> {
-    frame::seal(OUTCOME, outcome)
+    frame::encode(OUTCOME, outcome)
 }
 
-/// Outcomes come from the leader and have no bound of their own: there is one
-/// reply for each command of a request that was within its bounds, and what a
-/// reply can hold besides numbers is one node name.
+/// Applies no size limit. Outcomes come from the leader and hold one reply per command of a request
+/// that was itself within the limits.
 pub fn decode_outcome(bytes: &[u8]) -> Result<RequestOutcome, FrameError> {
-    frame::open(OUTCOME, bytes)
+    frame::decode(OUTCOME, bytes)
 }

@@ -1,4 +1,7 @@
-//! Retained messages: the last value by revision, never by a clock.
+//! Retained messages as stored in the cluster state. For each topic the message with the highest
+//! Raft revision wins; wall clocks play no part.
+//!
+//! `scan` finds the messages that match a filter, and `totals` tracks their size and expiry.
 
 pub mod scan;
 pub(crate) mod totals;
@@ -8,8 +11,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::ids::{Revision, Timestamp};
 use crate::topic::name::TopicName;
 
-/// A message as its publisher sent it. What MQTT 5 adds is kept as one encoded
-/// block: the cluster stores it and never looks into it.
+/// A published message. Its MQTT 5 properties are stored as one encoded block, which the cluster
+/// never parses.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Message {
     pub qos: QoS,
@@ -18,7 +21,7 @@ pub struct Message {
     pub expires: Option<Timestamp>,
 }
 
-/// The names of the MQTT standard.
+/// MQTT quality of service, with the level names used in the standard.
 #[allow(clippy::enum_variant_names)]
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
@@ -30,39 +33,40 @@ pub enum QoS {
     ExactlyOnce,
 }
 
+/// A retained message and the revision that stored it.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Retained {
     pub revision: Revision,
     pub message: Message,
 }
 
-/// What all retained messages together may be, for one more to be kept. Whoever proposes
-/// that brings it along: each replica then decides by the same.
+/// Limits on all retained messages together, checked when another one is stored. The quota is part
+/// of the command, so that every replica applies the same limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RetainedQuota {
     pub messages: u32,
-    /// By weight, and never more than the cluster's own bound.
+    /// Measured by `row_size`. The cluster-wide `MAX_RETAINED_BYTES` applies in addition.
     pub bytes: u64,
 }
 
-/// What a row of the table takes besides its texts and bytes, about.
-const ROW_BYTES: usize = 64;
+/// Approximate size of a table row, excluding its topic, payload and properties.
+const ROW_OVERHEAD_BYTES: usize = 64;
 
 impl Retained {
-    /// What the row counts against the bound of all retained messages.
-    pub fn weight(&self, topic: &TopicName) -> u64 {
-        row_weight(topic, &self.message)
+    /// The bytes that this message counts towards the retained message limits.
+    pub fn size(&self, topic: &TopicName) -> u64 {
+        row_size(topic, &self.message)
     }
 }
 
-/// The same before there is a row.
-pub fn row_weight(topic: &TopicName, message: &Message) -> u64 {
-    (ROW_BYTES + topic.as_str().len() + message.bytes()) as u64
+/// The bytes that `message` would count towards the retained message limits if stored.
+pub fn row_size(topic: &TopicName, message: &Message) -> u64 {
+    (ROW_OVERHEAD_BYTES + topic.as_str().len() + message.bytes()) as u64
 }
 
 impl RetainedQuota {
-    /// None but the cluster's own.
-    pub const NONE: Self = Self {
+    /// No limit beyond the cluster-wide one.
+    pub const UNLIMITED: Self = Self {
         messages: u32::MAX,
         bytes: u64::MAX,
     };

@@ -1,7 +1,7 @@
-//! Which retained messages a filter matches, without looking at all of them.
+//! Finds the retained messages that match a topic filter without visiting every topic.
 //!
-//! Topics lie in the order of their bytes, so those that begin with the same levels lie
-//! together. A topic that does not match says where the next one that could is.
+//! The table is sorted bytewise by topic, so topics that share leading levels are adjacent. From a
+//! topic that does not match, the scan computes the next key that could, and seeks to it.
 
 use std::ops::Bound;
 
@@ -11,40 +11,42 @@ use crate::state::table::Table;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-/// What to look at after a topic.
+/// The result of comparing one topic with the filter, and where the scan continues.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// It matches; the next one may too.
+    /// The topic matches; continue with the next one.
     Match,
-    /// It does not, and the next one may.
+    /// The topic does not match; continue with the next one.
     Next,
-    /// Nothing before this text does.
+    /// No topic before this key can match; seek to it.
     Seek(String),
-    /// No later one does.
+    /// No later topic can match.
     End,
 }
 
-/// What a look at retained messages has cost, and where it ended.
+/// The cost of one scan, and where to resume it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ScanResult {
-    /// How many topics were looked at, those that do not match too.
-    pub topics: usize,
-    /// The last topic that was looked at, if there may be more to find after it.
+    /// The number of topics visited, including those that did not match.
+    pub visited: usize,
+    /// The last topic visited, if the scan stopped early and more matches may follow.
     pub stopped_at: Option<TopicName>,
 }
 
-/// Calls `found` for each topic after `after` that matches, in order, for as long as it
-/// says true and no more than `limit` topics have been looked at. What is in a shared
-/// filter's pattern is compared; its group is not.
+/// Calls `on_match` for each matching topic after `after`, in order, until it returns false or
+/// `limit` topics have been visited. The group name of a shared filter is ignored.
 pub(crate) fn scan(
     table: &Table<RetainedMessages>,
     filter: &TopicFilter,
     after: Option<&TopicName>,
     limit: usize,
-    mut found: impl FnMut(&TopicName, &Retained) -> bool,
+    mut on_match: impl FnMut(&TopicName, &Retained) -> bool,
 ) -> ScanResult {
-    let mut topics = 0;
-    let ended = |topics, stopped_at| ScanResult { topics, stopped_at };
+    let mut visited = 0;
+    let result = |visited, stopped_at| ScanResult {
+        visited,
+        stopped_at,
+    };
     let pattern = filter.pattern();
     let mut from = match after {
         Some(after) => Bound::Excluded(after.clone()),
@@ -54,74 +56,78 @@ pub(crate) fn scan(
         let mut range = table.range((from, Bound::Unbounded));
         let seek = loop {
             let Some((topic, retained)) = range.next() else {
-                return ended(topics, None);
+                return result(visited, None);
             };
-            topics += 1;
+            visited += 1;
             let step = step(pattern, topic.as_str());
-            let goes_on = match step {
-                Step::Match => found(topic, retained),
+            let should_continue = match step {
+                Step::Match => on_match(topic, retained),
                 Step::Next | Step::Seek(_) => true,
-                Step::End => return ended(topics, None),
+                Step::End => return result(visited, None),
             };
-            if !goes_on || topics >= limit {
-                return ended(topics, Some(topic.clone()));
+            if !should_continue || visited >= limit {
+                return result(visited, Some(topic.clone()));
             }
-            if let Step::Seek(text) = step {
-                break text;
+            if let Step::Seek(key) = step {
+                break key;
             }
         };
         from = Bound::Included(TopicName::unchecked(&seek));
     }
 }
 
-/// The levels before the first wildcard, which every match begins with.
+/// The literal levels before the first wildcard, which are a prefix of every matching topic.
 fn first_candidate(pattern: &str) -> &str {
     let wildcard = pattern.find(['+', '#']);
-    let literal = wildcard.map_or(pattern, |at| &pattern[..at]);
+    let literal = wildcard.map_or(pattern, |index| &pattern[..index]);
     // `a/#` matches `a` too.
     literal.strip_suffix('/').unwrap_or(literal)
 }
 
+/// Compares `topic` with `pattern` level by level.
 fn step(pattern: &str, topic: &str) -> Step {
     if topic.starts_with('$') && pattern.starts_with(['+', '#']) {
+        // Leading wildcards do not match `$` topics. Skip them all: `%` is the byte after `$`.
         return Step::Seek("%".to_owned());
     }
     let mut levels = topic.split('/');
-    // Where the level that is compared begins.
-    let mut at = 0;
-    for wanted in pattern.split('/') {
-        match (wanted, levels.next()) {
+    // Byte offset in `topic` of the level being compared.
+    let mut level_start = 0;
+    for pattern_level in pattern.split('/') {
+        match (pattern_level, levels.next()) {
             ("#", _) => return Step::Match,
             (_, None) => return Step::Next,
-            ("+", Some(level)) => at += level.len() + 1,
-            (literal, Some(level)) if literal == level => at += level.len() + 1,
-            (literal, Some(_)) => return mismatch(&topic[..at], literal, topic),
+            ("+", Some(level)) => level_start += level.len() + 1,
+            (literal, Some(level)) if literal == level => level_start += level.len() + 1,
+            (literal, Some(_)) => {
+                return seek_after_mismatch(&topic[..level_start], literal, topic);
+            }
         }
     }
     match levels.next() {
         None => Step::Match,
-        // All that lies below the last level that was asked for is too long.
-        Some(_) => beyond(&topic[..at]),
+        // The topic has more levels than the pattern, as does everything else under this prefix.
+        Some(_) => skip_subtree(&topic[..level_start]),
     }
 }
 
-/// After `parent` the topic should go on with `literal`, and does not.
-fn mismatch(parent: &str, literal: &str, topic: &str) -> Step {
+/// Computes where to seek when the level of `topic` after `parent` differs from `literal`.
+fn seek_after_mismatch(parent: &str, literal: &str, topic: &str) -> Step {
     let exact = format!("{parent}{literal}");
     if topic < exact.as_str() {
         return Step::Seek(exact);
     }
-    let below = format!("{exact}/");
-    if topic < below.as_str() {
-        return Step::Seek(below);
+    let children_prefix = format!("{exact}/");
+    if topic < children_prefix.as_str() {
+        return Step::Seek(children_prefix);
     }
-    beyond(parent)
+    skip_subtree(parent)
 }
 
-/// Past all topics that begin with `parent`, which ends in a slash if it is not empty.
-fn beyond(parent: &str) -> Step {
+/// Seeks past all topics that start with `parent`, which is empty or ends in a slash.
+fn skip_subtree(parent: &str) -> Step {
     match parent.strip_suffix('/') {
-        // The character after the slash.
+        // `0` is the byte after `/`.
         Some(parent) => Step::Seek(format!("{parent}0")),
         None => Step::End,
     }
@@ -155,40 +161,36 @@ mod tests {
     }
 
     fn matches(table: &Table<RetainedMessages>, filter: &str) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut matched = Vec::new();
         let filter = TopicFilter::new(filter).unwrap();
-        let look = scan(table, &filter, None, usize::MAX, |topic, _| {
-            found.push(topic.as_str().to_owned());
+        let result = scan(table, &filter, None, usize::MAX, |topic, _| {
+            matched.push(topic.as_str().to_owned());
             true
         });
-        assert_eq!(look.stopped_at, None);
-        found
+        assert_eq!(result.stopped_at, None);
+        matched
     }
 
-    /// The same, look by look.
-    fn matches_by_looks(
-        table: &Table<RetainedMessages>,
-        filter: &str,
-        limit: usize,
-    ) -> Vec<String> {
-        let mut found = Vec::new();
+    /// Like `matches`, but resumes the scan after every `limit` topics.
+    fn matches_paged(table: &Table<RetainedMessages>, filter: &str, limit: usize) -> Vec<String> {
+        let mut matched = Vec::new();
         let filter = TopicFilter::new(filter).unwrap();
         let mut after = None;
         loop {
-            let look = scan(table, &filter, after.as_ref(), limit, |topic, _| {
-                found.push(topic.as_str().to_owned());
+            let result = scan(table, &filter, after.as_ref(), limit, |topic, _| {
+                matched.push(topic.as_str().to_owned());
                 true
             });
-            assert!(look.topics <= limit);
-            after = look.stopped_at;
+            assert!(result.visited <= limit);
+            after = result.stopped_at;
             if after.is_none() {
-                return found;
+                return matched;
             }
         }
     }
 
     #[test]
-    fn finds_what_matches_and_nothing_else() {
+    fn finds_exactly_the_matching_topics() {
         let table = table(&[
             "$SYS/a", "a", "a!", "a!/x", "a/", "a/b", "a/b/c", "a/x", "a0", "b/x", "b/x/y", "é/x",
         ]);
@@ -209,43 +211,43 @@ mod tests {
     }
 
     #[test]
-    fn goes_on_after_a_topic_and_stops_when_told() {
+    fn resumes_after_topic_and_stops_on_request() {
         let table = table(&["a/1", "a/2", "a/3", "b/1"]);
         let filter = TopicFilter::new("a/+").unwrap();
         let after = TopicName::new("a/1").unwrap();
-        let mut found = Vec::new();
-        let look = scan(&table, &filter, Some(&after), usize::MAX, |topic, _| {
-            found.push(topic.as_str().to_owned());
+        let mut matched = Vec::new();
+        let result = scan(&table, &filter, Some(&after), usize::MAX, |topic, _| {
+            matched.push(topic.as_str().to_owned());
             false
         });
-        assert_eq!(found, ["a/2"]);
+        assert_eq!(matched, ["a/2"]);
         let stopped_at = Some(TopicName::new("a/2").unwrap());
         let expected = ScanResult {
-            topics: 1,
+            visited: 1,
             stopped_at,
         };
-        assert_eq!(look, expected);
+        assert_eq!(result, expected);
     }
 
     #[test]
-    fn looks_at_few_topics_that_do_not_match() {
-        let all: Vec<String> = (0..100)
+    fn skips_most_non_matching_topics() {
+        let topics: Vec<String> = (0..100)
             .flat_map(|site| (0..100).map(move |item| format!("site{site:02}/{item:02}")))
             .collect();
-        let all: Vec<&str> = all.iter().map(String::as_str).collect();
-        let table = table(&all);
+        let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
+        let table = table(&topics);
         let mut steps = 0;
         let filter = TopicFilter::new("+/50").unwrap();
         let mut from = Bound::Included(TopicName::unchecked(""));
         while let Some((topic, _)) = table.range((from.clone(), Bound::Unbounded)).next() {
             steps += 1;
             from = match step(filter.pattern(), topic.as_str()) {
-                Step::Seek(text) => Bound::Included(TopicName::unchecked(&text)),
+                Step::Seek(key) => Bound::Included(TopicName::unchecked(&key)),
                 Step::Match | Step::Next => Bound::Excluded(topic.clone()),
                 Step::End => break,
             };
         }
-        assert!(steps <= 400, "{steps} of {}", all.len());
+        assert!(steps <= 400, "{steps} of {}", topics.len());
     }
 
     fn level() -> impl Strategy<Value = &'static str> {
@@ -254,7 +256,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_looking_at_all(
+        fn agrees_with_full_scan(
             topics in prop::collection::vec(prop::collection::vec(level(), 1..4), 0..40),
             filter in prop::collection::vec(
                 prop_oneof![3 => level(), 2 => Just("+")], 1..4),
@@ -275,7 +277,7 @@ mod tests {
                 .filter(|(topic, _)| parsed.matches(topic))
                 .map(|(topic, _)| topic.as_str().to_owned())
                 .collect();
-            prop_assert_eq!(matches_by_looks(&table, &filter, limit), &expected[..], "{}", filter);
+            prop_assert_eq!(matches_paged(&table, &filter, limit), &expected[..], "{}", filter);
             prop_assert_eq!(matches(&table, &filter), expected, "{}", filter);
         }
     }

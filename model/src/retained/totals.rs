@@ -1,4 +1,4 @@
-//! What is known of all retained messages together, besides the messages.
+//! Aggregates derived from the retained message table: its total size and an index by expiry time.
 
 use std::collections::BTreeSet;
 
@@ -9,41 +9,41 @@ use crate::topic::name::TopicName;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct RetainedTotals {
     bytes: u64,
-    /// Those that expire.
+    /// The topics of the messages that have an expiry time, ordered by that time.
     by_expiry: BTreeSet<(Timestamp, TopicName)>,
 }
 
 impl RetainedTotals {
-    pub(crate) fn of<'a>(rows: impl Iterator<Item = (&'a TopicName, &'a Retained)>) -> Self {
+    pub(crate) fn from_rows<'a>(rows: impl Iterator<Item = (&'a TopicName, &'a Retained)>) -> Self {
         let mut totals = Self::default();
         rows.for_each(|(topic, retained)| totals.add(topic, retained));
         totals
     }
 
     pub(crate) fn add(&mut self, topic: &TopicName, retained: &Retained) {
-        self.bytes += retained.weight(topic);
+        self.bytes += retained.size(topic);
         if let Some(expires) = retained.message.expires {
             self.by_expiry.insert((expires, topic.clone()));
         }
     }
 
     pub(crate) fn remove(&mut self, topic: &TopicName, retained: &Retained) {
-        self.bytes -= retained.weight(topic);
+        self.bytes -= retained.size(topic);
         if let Some(expires) = retained.message.expires {
             self.by_expiry.remove(&(expires, topic.clone()));
         }
     }
 
-    /// What they weigh.
+    /// The total size of all retained messages, as counted towards their limit.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The topics of those that have expired before that, the oldest first.
-    pub(crate) fn expired_before(&self, moment: Timestamp) -> impl Iterator<Item = &TopicName> {
-        let expired = self.by_expiry.iter();
-        expired
-            .take_while(move |(expires, _)| *expires < moment)
+    /// The topics of the messages that expire before `time`, earliest first.
+    pub(crate) fn expired_before(&self, time: Timestamp) -> impl Iterator<Item = &TopicName> {
+        let entries = self.by_expiry.iter();
+        entries
+            .take_while(move |(expires, _)| *expires < time)
             .map(|(_, topic)| topic)
     }
 }

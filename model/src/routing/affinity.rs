@@ -12,22 +12,23 @@ use crate::stable_hash::{ClientHash, stable_hash};
 const NODE_SEED: u64 = 1;
 const MEMBER_SEED: u64 = 2;
 
-/// Which messages of a group go to the same member.
+/// Which messages of a shared subscription go to the same member: those with the same publisher,
+/// those with the same topic, or all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Affinity {
     Publisher,
     Topic,
-    /// All of them.
+    /// All messages of the group.
     Group,
 }
 
 impl Affinity {
-    /// The key of a message. `group` is the shared filter.
+    /// Returns the routing key of a message. `group` is the `$share/GROUP/FILTER` filter.
     pub fn key(self, group: &str, topic: &str, publisher: Option<ClientHash>) -> RoutingKey {
         match self {
-            Self::Publisher => RoutingKey::of_publisher(publisher),
-            Self::Topic => RoutingKey::of_text(topic),
-            Self::Group => RoutingKey::of_text(group),
+            Self::Publisher => RoutingKey::from_publisher(publisher),
+            Self::Topic => RoutingKey::from_name(topic),
+            Self::Group => RoutingKey::from_name(group),
         }
     }
 }
@@ -37,17 +38,17 @@ impl Affinity {
 pub struct RoutingKey(pub u64);
 
 impl RoutingKey {
-    pub fn of_publisher(publisher: Option<ClientHash>) -> Self {
-        Self(publisher.map_or(0, |mark| mark.0))
+    pub fn from_publisher(publisher: Option<ClientHash>) -> Self {
+        Self(publisher.map_or(0, |hash| hash.0))
     }
 
-    pub fn of_text(text: &str) -> Self {
-        Self(stable_hash(0, text.as_bytes()))
+    pub fn from_name(name: &str) -> Self {
+        Self(stable_hash(0, name.as_bytes()))
     }
 
     /// Selects a node by rendezvous hashing: the order of `nodes` is irrelevant, and removing a
     /// node moves only that node's keys.
-    pub fn node(self, nodes: impl IntoIterator<Item = NodeId>) -> Option<NodeId> {
+    pub fn select_node(self, nodes: impl IntoIterator<Item = NodeId>) -> Option<NodeId> {
         nodes.into_iter().max_by_key(|node| {
             let pair = [self.0, node.get()].map(u64::to_le_bytes);
             (stable_hash(NODE_SEED, pair.as_flattened()), *node)
@@ -58,7 +59,7 @@ impl RoutingKey {
     ///
     /// # Panics
     /// If `count` is zero.
-    pub fn member(self, count: usize) -> usize {
+    pub fn select_member(self, count: usize) -> usize {
         (stable_hash(MEMBER_SEED, &self.0.to_le_bytes()) % count as u64) as usize
     }
 }
@@ -67,17 +68,20 @@ impl RoutingKey {
 mod tests {
     use super::*;
 
-    fn node(key: u64, nodes: &[u64]) -> u64 {
+    fn select_node(key: u64, nodes: &[u64]) -> u64 {
         let nodes = nodes.iter().copied().map(NodeId::new);
-        RoutingKey(key).node(nodes).unwrap().get()
+        RoutingKey(key).select_node(nodes).unwrap().get()
     }
 
     #[test]
-    fn choices_are_pinned() {
+    fn selection_is_stable_across_versions() {
         let keys = [0, 1, 2, 3, 4, 5];
-        assert_eq!(keys.map(|key| node(key, &[1, 2, 3])), [1, 2, 2, 3, 2, 1]);
         assert_eq!(
-            keys.map(|key| RoutingKey(key).member(5)),
+            keys.map(|key| select_node(key, &[1, 2, 3])),
+            [1, 2, 2, 3, 2, 1]
+        );
+        assert_eq!(
+            keys.map(|key| RoutingKey(key).select_member(5)),
             [3, 1, 1, 0, 1, 4]
         );
     }
@@ -87,7 +91,7 @@ mod tests {
         let mut counts = [[0; 2]; 2];
         // The publishers of one shard out of four.
         for key in (0..4_000).step_by(4) {
-            counts[node(key, &[1, 2]) as usize - 1][RoutingKey(key).member(2)] += 1;
+            counts[select_node(key, &[1, 2]) as usize - 1][RoutingKey(key).select_member(2)] += 1;
         }
         assert!(
             counts.as_flattened().iter().all(|count| *count > 200),
@@ -98,8 +102,8 @@ mod tests {
     #[test]
     fn removing_a_node_moves_only_its_keys() {
         for key in 0..100 {
-            let before = node(key, &[1, 2, 3]);
-            assert!(before == 3 || before == node(key, &[2, 1]));
+            let before = select_node(key, &[1, 2, 3]);
+            assert!(before == 3 || before == select_node(key, &[2, 1]));
         }
     }
 }

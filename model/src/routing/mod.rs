@@ -1,4 +1,12 @@
-//! (module documentation missing)
+//! Cluster-wide routing: which nodes must receive a message published to a topic.
+//!
+//! A route pairs a topic filter with a *holder*: a node with matching subscribers, a node whose
+//! persistent sessions read from the message log, or the message log itself.
+//!
+//! - `route_table`: the replicated table of routes.
+//! - `route_index`: the index derived from it that matches topics.
+//! - `route_list`: a point-in-time copy of the table for paginated listing.
+//! - `affinity`: hash-based selection of a shared subscription's node and member.
 
 pub mod affinity;
 pub(crate) mod route_index;

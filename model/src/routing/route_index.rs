@@ -1,4 +1,8 @@
-//! Which nodes want a topic: the filter index over the route table.
+//! An index over the cluster's route table that finds the receivers of a topic.
+//!
+//! A route pairs a topic filter with a holder: a node, or a pseudo node ID that stands for the
+//! message log or for a node's log readers. When a holder is dropped, its routes are hidden at once
+//! by a generation stamp and freed gradually.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,14 +29,14 @@ type Generation = u32;
 /// One receiver of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target<'a> {
-    /// The node has subscribers of its own.
+    /// The node has subscribers to which the publisher forwards directly.
     Node(NodeId),
-    /// The node has clients that read it from the message log. They get there what has to arrive,
-    /// and the rest from whoever publishes it.
-    Reader(NodeId),
-    /// It is to be kept in the message log.
+    /// The node has persistent sessions that read the topic from the message log. Messages that are
+    /// not logged are still forwarded to it directly.
+    LogReader(NodeId),
+    /// The message log must store the message.
     Log,
-    /// One of these nodes takes the message for the group of that filter.
+    /// One of `members` must receive the message for the shared subscription `filter`.
     Group {
         filter: &'a TopicFilter,
         members: &'a [NodeId],
@@ -40,18 +44,18 @@ pub enum Target<'a> {
 }
 
 impl Target<'_> {
-    /// What it means that a route has that holder.
-    pub(crate) const fn of(holder: NodeId) -> Self {
+    /// Decodes a route's holder ID into the kind of target it stands for.
+    pub(crate) const fn from_holder(holder: NodeId) -> Self {
         match holder {
             NodeId::LOG => Self::Log,
-            reader if reader.is_reader() => Self::Reader(reader.of_reader()),
+            reader if reader.is_reader() => Self::LogReader(reader.reader_owner()),
             node => Self::Node(node),
         }
     }
 }
 
-/// Who subscribed to one pattern. Most patterns have one node and no groups:
-/// that case takes no allocation.
+/// The holders subscribed to one pattern. The common case, one node and no shared subscriptions,
+/// needs no allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Targets {
     One(NodeId, Generation),
@@ -60,9 +64,10 @@ enum Targets {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Subscribers {
-    /// In ascending order, like the members of every group.
+    /// Holders of non-shared routes. Sorted, like the member list of each group.
     nodes: Vec<(NodeId, Generation)>,
-    /// By their shared filters: two of one name are two groups if their patterns differ.
+    /// The member nodes of each shared subscription, keyed by the full `$share/GROUP/FILTER`
+    /// filter.
     groups: BTreeMap<TopicFilter, Vec<NodeId>>,
 }
 
@@ -77,7 +82,7 @@ impl RouteIndex {
     }
 
     pub(crate) fn insert(&mut self, filter: &TopicFilter, node: NodeId) {
-        // Keeps the index from growing while it holds garbage.
+        // Free one dropped route per insert, so that the index does not grow while it holds any.
         self.sweep(1);
         let generation = self.generation;
         self.index
@@ -88,7 +93,7 @@ impl RouteIndex {
     /// Hides all `routes` of `node` at once and leaves their removal to [`Self::sweep`].
     pub(crate) fn drop_holder(&mut self, node: NodeId, routes: Table<Routes>) {
         // Lookups borrow a group's member list, so it cannot contain hidden members.
-        let filter = TopicFilter::least_shared();
+        let filter = TopicFilter::shared_lower_bound();
         for (key, _) in routes.range(RouteKey { node, filter }..) {
             if key.filter.share_group().is_none() {
                 break;
@@ -116,7 +121,7 @@ impl RouteIndex {
             // The holder may have added the route again since.
             let targets = self.index.get(key.filter.pattern());
             let generation = targets.and_then(|targets| targets.generation_of(key.node));
-            let is_hidden = generation.is_some_and(|it| !self.is_live(key.node, it));
+            let is_hidden = generation.is_some_and(|stamp| !self.is_live(key.node, stamp));
             if is_hidden && key.filter.share_group().is_none() {
                 self.remove(&key.filter, key.node);
             }
@@ -126,24 +131,24 @@ impl RouteIndex {
     fn is_live(&self, node: NodeId, generation: Generation) -> bool {
         self.live_from
             .get(&node)
-            .is_none_or(|from| generation >= *from)
+            .is_none_or(|oldest_live| generation >= *oldest_live)
     }
 
-    fn for_each_live<'a>(&self, targets: &'a Targets, found: &mut impl FnMut(Target<'a>)) {
+    fn for_each_live<'a>(&self, targets: &'a Targets, visit: &mut impl FnMut(Target<'a>)) {
         match targets {
             Targets::One(node, generation) => {
                 if self.is_live(*node, *generation) {
-                    found(Target::of(*node));
+                    visit(Target::from_holder(*node));
                 }
             }
             Targets::Many(subscribers) => {
                 for (node, generation) in &subscribers.nodes {
                     if self.is_live(*node, *generation) {
-                        found(Target::of(*node));
+                        visit(Target::from_holder(*node));
                     }
                 }
                 for (filter, members) in &subscribers.groups {
-                    found(Target::Group { filter, members });
+                    visit(Target::Group { filter, members });
                 }
             }
         }
@@ -166,19 +171,19 @@ impl RouteIndex {
         }
     }
 
-    pub(crate) fn for_each_target(&self, topic: &str, mut found: impl FnMut(Target<'_>)) {
+    pub(crate) fn for_each_target(&self, topic: &str, mut visit: impl FnMut(Target<'_>)) {
         self.index
-            .for_each_match(topic, |targets| self.for_each_live(targets, &mut found));
+            .for_each_match(topic, |targets| self.for_each_live(targets, &mut visit));
     }
 
     pub(crate) fn cached_targets<'cache, R>(
         &self,
         topic: &str,
         cache: &'cache mut MatchCache<R>,
-        mut make: impl FnMut(Target<'_>) -> R,
+        mut map_target: impl FnMut(Target<'_>) -> R,
     ) -> &'cache [R] {
         cache.get_or_compute(&self.index, topic, |results| {
-            self.for_each_target(topic, |target| results.push(make(target)));
+            self.for_each_target(topic, |target| results.push(map_target(target)));
         })
     }
 
@@ -197,14 +202,17 @@ impl RouteIndex {
         patterns.extend(expected.keys().copied());
         assert_eq!(self.index.len(), patterns.len(), "patterns in the index");
         for pattern in patterns {
-            let (found, wanted) = (self.index.get(pattern), expected.get(pattern));
+            let (actual, expected_targets) = (self.index.get(pattern), expected.get(pattern));
             assert_eq!(
-                self.live_targets(found),
-                self.live_targets(wanted),
+                self.live_targets(actual),
+                self.live_targets(expected_targets),
                 "{pattern}"
             );
-            if let Some(Targets::Many(many)) = found {
-                assert!(many.nodes.len() > 1 || !many.groups.is_empty(), "{pattern}");
+            if let Some(Targets::Many(subscribers)) = actual {
+                assert!(
+                    subscribers.nodes.len() > 1 || !subscribers.groups.is_empty(),
+                    "{pattern}"
+                );
             }
         }
         self.index.validate();
@@ -224,10 +232,10 @@ impl Targets {
     fn add(&mut self, filter: &TopicFilter, node: NodeId, generation: Generation) {
         let is_shared = filter.share_group().is_some();
         match self {
-            Self::One(present, stamp) if *present == node && !is_shared => *stamp = generation,
-            Self::One(present, stamp) => {
+            Self::One(existing, stamp) if *existing == node && !is_shared => *stamp = generation,
+            Self::One(existing, stamp) => {
                 let mut subscribers = Subscribers {
-                    nodes: vec![(*present, *stamp)],
+                    nodes: vec![(*existing, *stamp)],
                     groups: BTreeMap::new(),
                 };
                 subscribers.add(filter, node, generation);
@@ -237,14 +245,14 @@ impl Targets {
         }
     }
 
-    /// Says whether nobody is left.
+    /// Removes the route. Returns `true` if no targets remain.
     fn remove(&mut self, filter: &TopicFilter, node: NodeId) -> bool {
         match self {
-            Self::One(present, _) => *present == node && filter.share_group().is_none(),
+            Self::One(existing, _) => *existing == node && filter.share_group().is_none(),
             Self::Many(subscribers) => {
                 subscribers.remove(filter, node);
-                if let ([last], true) = (&subscribers.nodes[..], subscribers.groups.is_empty()) {
-                    *self = Self::One(last.0, last.1);
+                if let ([only], true) = (&subscribers.nodes[..], subscribers.groups.is_empty()) {
+                    *self = Self::One(only.0, only.1);
                     return false;
                 }
                 subscribers.is_empty()
@@ -255,10 +263,12 @@ impl Targets {
     /// The generation of the node's non-shared route.
     fn generation_of(&self, node: NodeId) -> Option<Generation> {
         match self {
-            Self::One(present, generation) => (*present == node).then_some(*generation),
+            Self::One(existing, generation) => (*existing == node).then_some(*generation),
             Self::Many(subscribers) => {
-                let place = subscribers.nodes.binary_search_by_key(&node, |it| it.0);
-                place.ok().map(|place| subscribers.nodes[place].1)
+                let index = subscribers
+                    .nodes
+                    .binary_search_by_key(&node, |entry| entry.0);
+                index.ok().map(|index| subscribers.nodes[index].1)
             }
         }
     }
@@ -267,24 +277,24 @@ impl Targets {
 impl Subscribers {
     fn add(&mut self, filter: &TopicFilter, node: NodeId, generation: Generation) {
         if filter.share_group().is_none() {
-            match self.nodes.binary_search_by_key(&node, |it| it.0) {
-                Ok(place) => self.nodes[place].1 = generation,
-                Err(place) => self.nodes.insert(place, (node, generation)),
+            match self.nodes.binary_search_by_key(&node, |entry| entry.0) {
+                Ok(index) => self.nodes[index].1 = generation,
+                Err(index) => self.nodes.insert(index, (node, generation)),
             }
             return;
         }
         let nodes = self.groups.entry(filter.clone()).or_default();
-        if let Err(place) = nodes.binary_search(&node) {
-            nodes.insert(place, node);
+        if let Err(index) = nodes.binary_search(&node) {
+            nodes.insert(index, node);
         }
     }
 
     fn remove(&mut self, filter: &TopicFilter, node: NodeId) {
         if filter.share_group().is_none() {
-            return self.nodes.retain(|(present, _)| *present != node);
+            return self.nodes.retain(|(existing, _)| *existing != node);
         }
         if let Some(members) = self.groups.get_mut(filter) {
-            members.retain(|present| *present != node);
+            members.retain(|existing| *existing != node);
             if members.is_empty() {
                 self.groups.remove(filter);
             }

@@ -1,4 +1,4 @@
-//! All routes at one moment, for those who want to read them.
+//! Paginated listing of the cluster's routes (topic filters and the nodes subscribed to them).
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use crate::routing::route_table::RouteTable;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
+/// A point-in-time copy of the route table that can be scanned without holding a lock.
 pub struct RouteList(RouteTable);
 
 impl RouteList {
@@ -15,7 +16,7 @@ impl RouteList {
         Self(routes)
     }
 
-    /// Routes, one for each filter and node.
+    /// The number of routes, one per filter and holder.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -24,49 +25,52 @@ impl RouteList {
         self.len() == 0
     }
 
-    /// How many there are whose filters match the topic.
+    /// The number of routes whose filter matches `topic`.
     pub fn count_matching(&self, topic: &TopicName) -> usize {
         let filters = self.0.iter().map(|(key, _)| &key.filter);
         filters.filter(|filter| filter.matches(topic)).count()
     }
 
-    /// The first `limit` filters from that one on, with the nodes that want them; of those that
-    /// match the topic, if there is one. Looks at every route there is.
+    /// Returns up to `limit` filters, in order and starting at `from`, each with its subscribed
+    /// nodes. If `topic` is given, only filters that match it are included. Scans all routes.
     pub fn page(
         &self,
         topic: Option<&TopicName>,
         from: Option<&TopicFilter>,
         limit: usize,
     ) -> BTreeMap<TopicFilter, Vec<NodeId>> {
-        self.first(limit, |filter| {
+        self.first_matching(limit, |filter| {
             from.is_none_or(|from| filter >= from)
                 && topic.is_none_or(|topic| filter.matches(topic))
         })
     }
 
-    fn first(
+    fn first_matching(
         &self,
         limit: usize,
-        is_wanted: impl Fn(&TopicFilter) -> bool,
+        predicate: impl Fn(&TopicFilter) -> bool,
     ) -> BTreeMap<TopicFilter, Vec<NodeId>> {
-        let mut first = BTreeMap::<TopicFilter, Vec<NodeId>>::new();
+        let mut page = BTreeMap::<TopicFilter, Vec<NodeId>>::new();
         for (key, _) in self.0.iter() {
-            let last = first.last_key_value().filter(|_| first.len() >= limit);
-            if last.is_some_and(|(last, _)| *last < key.filter) || !is_wanted(&key.filter) {
+            let last_if_full = page.last_key_value().filter(|_| page.len() >= limit);
+            if last_if_full.is_some_and(|(last_filter, _)| *last_filter < key.filter)
+                || !predicate(&key.filter)
+            {
                 continue;
             }
-            let nodes = first.entry(key.filter.clone()).or_default();
-            // What only sessions want that nobody serves is in the log, and goes nowhere.
-            if let Target::Node(node) | Target::Reader(node) = Target::of(key.node)
+            let nodes = page.entry(key.filter.clone()).or_default();
+            // A route held by the message log names no node, so a filter that only unowned
+            // persistent sessions subscribe to is listed without nodes.
+            if let Target::Node(node) | Target::LogReader(node) = Target::from_holder(key.node)
                 && !nodes.contains(&node)
             {
                 nodes.push(node);
             }
-            if first.len() > limit {
-                first.pop_last();
+            if page.len() > limit {
+                page.pop_last();
             }
         }
-        first
+        page
     }
 }
 
@@ -77,16 +81,16 @@ mod tests {
     use crate::state::change::Change;
     use crate::state::view::ClusterView;
 
-    fn shown(found: BTreeMap<TopicFilter, Vec<NodeId>>) -> Vec<String> {
-        let line = |(filter, nodes): (TopicFilter, Vec<NodeId>)| {
+    fn format_page(page: BTreeMap<TopicFilter, Vec<NodeId>>) -> Vec<String> {
+        let format_row = |(filter, nodes): (TopicFilter, Vec<NodeId>)| {
             let nodes: Vec<u64> = nodes.into_iter().map(NodeId::get).collect();
             format!("{filter} {nodes:?}")
         };
-        found.into_iter().map(line).collect()
+        page.into_iter().map(format_row).collect()
     }
 
     #[test]
-    fn page_after_page_and_by_topic() {
+    fn paginates_and_filters_by_topic() {
         let mut view = ClusterView::new(1);
         for (node, filters) in [(1, ["a/b", "a/#", "c"]), (2, ["a/+", "a/b", "b"])] {
             for filter in filters {
@@ -94,18 +98,21 @@ mod tests {
                 let incarnation = Incarnation::new(1);
                 let node = NodeId::new(node);
                 let origin = Origin { node, incarnation };
-                view.fold(&Change::RouteAdded { origin, filter });
+                view.apply_change(&Change::RouteAdded { origin, filter });
             }
         }
         let list = view.route_list();
-        assert_eq!(shown(list.page(None, None, 2)), ["a/# [1]", "a/+ [2]"]);
+        assert_eq!(
+            format_page(list.page(None, None, 2)),
+            ["a/# [1]", "a/+ [2]"]
+        );
         let from = TopicFilter::new("a/b").unwrap();
-        let rest = list.page(None, Some(&from), 9);
-        assert_eq!(shown(rest), ["a/b [1, 2]", "b [2]", "c [1]"]);
+        let second_page = list.page(None, Some(&from), 9);
+        assert_eq!(format_page(second_page), ["a/b [1, 2]", "b [2]", "c [1]"]);
         let topic = TopicName::new("a/b").unwrap();
-        let found = |from, limit| shown(list.page(Some(&topic), from, limit));
-        assert_eq!(found(None, 2), ["a/# [1]", "a/+ [2]"]);
-        assert_eq!(found(Some(&from), 9), ["a/b [1, 2]"]);
+        let matching_page = |from, limit| format_page(list.page(Some(&topic), from, limit));
+        assert_eq!(matching_page(None, 2), ["a/# [1]", "a/+ [2]"]);
+        assert_eq!(matching_page(Some(&from), 9), ["a/b [1, 2]"]);
         assert_eq!(list.count_matching(&topic), 4);
     }
 }

@@ -1,4 +1,6 @@
-//! The route table, partitioned by holder so that a node's routes can be dropped in one step.
+//! The replicated table of routes. A route pairs a topic filter with its holder, usually a node
+//! with matching subscribers. The table is partitioned by holder so that a node's routes can be
+//! dropped in one step.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -25,63 +27,77 @@ struct Partition {
     bytes: usize,
 }
 
-/// The filter counts twice: it is in the table and in the index.
-pub(crate) fn route_weight(filter: &TopicFilter) -> usize {
+/// The bytes that a route is charged against the cluster's limit. The filter counts twice, because
+/// both the table and the topic index store it.
+pub(crate) fn route_bytes(filter: &TopicFilter) -> usize {
     ROUTE_BYTES + 2 * filter.as_str().len()
 }
 
 impl RouteTable {
     pub(crate) fn len(&self) -> usize {
-        self.partitions.values().map(|it| it.rows.len()).sum()
+        self.partitions
+            .values()
+            .map(|partition| partition.rows.len())
+            .sum()
     }
 
     pub(crate) const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// The sum of [`route_weight`] over all routes.
+    /// The sum of [`route_bytes`] over all routes.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// See [`Table::own_key`].
-    pub(crate) fn own_key(&self, key: &RouteKey) -> Option<&RouteKey> {
-        self.partitions.get(&key.node)?.rows.own_key(key)
+    /// See [`Table::stored_key`].
+    pub(crate) fn stored_key(&self, key: &RouteKey) -> Option<&RouteKey> {
+        self.partitions.get(&key.node)?.rows.stored_key(key)
     }
 
     pub(crate) fn contains(&self, key: &RouteKey) -> bool {
-        self.own_key(key).is_some()
+        self.stored_key(key).is_some()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&RouteKey, &Incarnation)> {
-        self.partitions.values().flat_map(|it| it.rows.iter())
+        self.partitions
+            .values()
+            .flat_map(|partition| partition.rows.iter())
     }
 
     pub(crate) fn held_by(&self, node: NodeId) -> impl Iterator<Item = (&RouteKey, &Incarnation)> {
         let partition = self.partitions.get(&node);
-        partition.into_iter().flat_map(|it| it.rows.iter())
+        partition
+            .into_iter()
+            .flat_map(|partition| partition.rows.iter())
     }
 
     pub(crate) fn insert(&mut self, key: RouteKey, incarnation: Incarnation) {
         let partition = self.partitions.entry(key.node).or_default();
-        let (before, weight) = (partition.rows.digest(), route_weight(&key.filter));
+        let (old_digest, size) = (partition.rows.digest(), route_bytes(&key.filter));
         if partition.rows.insert(key, incarnation).is_none() {
-            partition.bytes += weight;
-            self.bytes += weight;
+            partition.bytes += size;
+            self.bytes += size;
         }
-        self.digest = self.digest.without(before).with(partition.rows.digest());
+        self.digest = self
+            .digest
+            .without(old_digest)
+            .with(partition.rows.digest());
     }
 
     pub(crate) fn remove(&mut self, key: &RouteKey) {
         let Some(partition) = self.partitions.get_mut(&key.node) else {
             return;
         };
-        let (before, weight) = (partition.rows.digest(), route_weight(&key.filter));
+        let (old_digest, size) = (partition.rows.digest(), route_bytes(&key.filter));
         if partition.rows.remove(key).is_some() {
-            partition.bytes -= weight;
-            self.bytes -= weight;
+            partition.bytes -= size;
+            self.bytes -= size;
         }
-        self.digest = self.digest.without(before).with(partition.rows.digest());
+        self.digest = self
+            .digest
+            .without(old_digest)
+            .with(partition.rows.digest());
         if partition.bytes == 0 {
             self.partitions.remove(&key.node);
         }
@@ -98,14 +114,15 @@ impl RouteTable {
     /// See [`Table::rows_after`].
     pub(crate) fn rows_after(
         &self,
-        last: Option<&RouteKey>,
-        budget: usize,
+        last_key: Option<&RouteKey>,
+        max_bytes: usize,
     ) -> Vec<(RouteKey, Incarnation)> {
-        let first = last.map_or(NodeId::new(0), |key| key.node);
-        let from = last.cloned().map_or(Bound::Unbounded, Bound::Excluded);
-        let partitions = self.partitions.range(first..);
-        let rows = partitions.flat_map(|(_, it)| it.rows.range((from.clone(), Bound::Unbounded)));
-        take_rows::<Routes>(rows, budget)
+        let first_node = last_key.map_or(NodeId::new(0), |key| key.node);
+        let from = last_key.cloned().map_or(Bound::Unbounded, Bound::Excluded);
+        let partitions = self.partitions.range(first_node..);
+        let rows = partitions
+            .flat_map(|(_, partition)| partition.rows.range((from.clone(), Bound::Unbounded)));
+        take_rows::<Routes>(rows, max_bytes)
     }
 
     /// Asserts that the digest and the sizes agree with the rows.
@@ -113,11 +130,11 @@ impl RouteTable {
         let (mut digest, mut bytes) = (Digest::EMPTY, 0);
         for partition in self.partitions.values() {
             partition.rows.validate();
-            let weights = partition
+            let sizes = partition
                 .rows
                 .iter()
-                .map(|(key, _)| route_weight(&key.filter));
-            assert_eq!(partition.bytes, weights.sum::<usize>());
+                .map(|(key, _)| route_bytes(&key.filter));
+            assert_eq!(partition.bytes, sizes.sum::<usize>());
             digest = digest.with(partition.rows.digest());
             bytes += partition.bytes;
         }
@@ -145,8 +162,11 @@ mod tests {
         assert_eq!(routes.remove_holder(NodeId::new(1)).unwrap().len(), 100);
         routes.validate();
         assert_eq!(routes.digest(), expected.digest());
-        for last in expected.iter().map(|(key, _)| Some(key)).chain([None]) {
-            assert_eq!(routes.rows_after(last, 100), expected.rows_after(last, 100));
+        for last_key in expected.iter().map(|(key, _)| Some(key)).chain([None]) {
+            assert_eq!(
+                routes.rows_after(last_key, 100),
+                expected.rows_after(last_key, 100)
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The identity of an MQTT client.
+//! Validated MQTT client identifiers.
 
 use std::sync::Arc;
 
@@ -10,15 +10,15 @@ use crate::text::{Text, TextError};
 use crate::topic::filter::TopicFilter;
 use crate::validated_text::validated_text;
 
-/// A client id as the cluster knows it: never empty, since a client that sends
-/// none is given one before anybody else hears of it.
+/// An MQTT client ID. Never empty: the broker assigns an ID to a client that sends none before the
+/// cluster learns of it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(bytecheck(verify))]
 pub struct ClientId(#[rkyv(with = Text)] Arc<str>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ClientIdError {
-    #[error("a client id must not be empty")]
+    #[error("a client ID must not be empty")]
     Empty,
     #[error(transparent)]
     Text(#[from] TextError),
@@ -30,21 +30,21 @@ impl ClientId {
         Ok(Self(id.into()))
     }
 
-    /// Under which the cluster keeps what it knows of that group. No client may have it.
-    pub fn of_group(filter: &TopicFilter) -> Self {
+    /// The reserved ID under which the cluster stores the state of a shared subscription group.
+    /// Real clients cannot claim it.
+    pub fn for_group(filter: &TopicFilter) -> Self {
         Self(Arc::from(filter.as_str()))
     }
 
-    /// The shared filter whose group has this id.
+    /// The inverse of `for_group`: the shared filter, if this is a group's ID.
     pub fn to_group(&self) -> Option<TopicFilter> {
         let is_shared = self.0.starts_with("$share/");
         let filter = is_shared.then(|| TopicFilter::new(Arc::clone(&self.0)))?;
         filter.ok()
     }
 
-    /// The first of all ids in their order: U+0001 is the lowest character
-    /// that one may have.
-    pub fn least() -> Self {
+    /// The smallest valid ID, for use as a range bound. U+0001 is the lowest permitted character.
+    pub fn min_value() -> Self {
         Self(Arc::from("\u{1}"))
     }
 }
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_mqtt_string_but_the_empty_one() {
+    fn accepts_any_non_empty_mqtt_string() {
         for id in ["a", "+/#", "<script>", "é ✓"] {
             assert_eq!(ClientId::new(id).unwrap().as_str(), id);
         }
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_bytes_are_refused() {
+    fn decoding_rejects_invalid_id() {
         let bytes = rkyv::to_bytes::<Error>(&ClientId(Arc::from("a\0b"))).unwrap();
         assert!(rkyv::from_bytes::<ClientId, Error>(&bytes).is_err());
     }

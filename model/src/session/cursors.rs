@@ -1,11 +1,11 @@
-//! The positions of a kept session in little memory: there may be a million of them, and most do
-//! nothing but wait.
+//! A compact encoding of a persistent session's cursors (its progress in each message log shard).
+//! There may be a million sessions, most of them idle, so memory matters more than speed.
 //!
 //! ```text
-//! position  shard | next | sent - next | how many are received | distances from one to the next
+//! cursor = shard | next | sent - next | number of received offsets | deltas between them
 //! ```
 //!
-//! Each is a number of 7 bits a byte, the lowest first; all but the last byte have the highest bit.
+//! Every field is an unsigned LEB128 varint.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -16,32 +16,32 @@ use crate::session::Cursor;
 pub(crate) struct CompactCursors(Box<[u8]>);
 
 impl CompactCursors {
-    pub(crate) fn of(positions: &[Cursor]) -> Self {
+    pub(crate) fn new(cursors: &[Cursor]) -> Self {
         let mut bytes = Vec::new();
-        for position in positions {
-            let next = position.next.get();
-            write(&mut bytes, u64::from(position.shard));
-            write(&mut bytes, next);
-            write(&mut bytes, position.sent.get().wrapping_sub(next));
-            write(&mut bytes, position.received.len() as u64);
-            let mut last = next;
-            for number in &position.received {
-                write(&mut bytes, number.get().wrapping_sub(last));
-                last = number.get();
+        for cursor in cursors {
+            let next = cursor.next.get();
+            write_varint(&mut bytes, u64::from(cursor.shard));
+            write_varint(&mut bytes, next);
+            write_varint(&mut bytes, cursor.sent.get().wrapping_sub(next));
+            write_varint(&mut bytes, cursor.received.len() as u64);
+            let mut previous = next;
+            for offset in &cursor.received {
+                write_varint(&mut bytes, offset.get().wrapping_sub(previous));
+                previous = offset.get();
             }
         }
         Self(bytes.into())
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Cursor> + '_ {
-        let mut rest = &*self.0;
-        std::iter::from_fn(move || read_position(&mut rest))
+        let mut input = &*self.0;
+        std::iter::from_fn(move || read_cursor(&mut input))
     }
 
-    pub(crate) fn change(&mut self, change: impl FnOnce(&mut Vec<Cursor>)) {
-        let mut positions: Vec<Cursor> = self.iter().collect();
-        change(&mut positions);
-        *self = Self::of(&positions);
+    pub(crate) fn update(&mut self, update: impl FnOnce(&mut Vec<Cursor>)) {
+        let mut cursors: Vec<Cursor> = self.iter().collect();
+        update(&mut cursors);
+        *self = Self::new(&cursors);
     }
 
     pub(crate) const fn bytes(&self) -> usize {
@@ -49,36 +49,36 @@ impl CompactCursors {
     }
 }
 
-fn write(bytes: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        bytes.push(number as u8 | 0x80);
-        number >>= 7;
+fn write_varint(bytes: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        bytes.push(value as u8 | 0x80);
+        value >>= 7;
     }
-    bytes.push(number as u8);
+    bytes.push(value as u8);
 }
 
-fn read(rest: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
+fn read_varint(input: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
     for shift in (0..u64::BITS).step_by(7) {
-        let (byte, after) = rest.split_first()?;
-        *rest = after;
-        number |= u64::from(byte & 0x7f) << shift;
+        let (byte, remaining) = input.split_first()?;
+        *input = remaining;
+        value |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
-            return Some(number);
+            return Some(value);
         }
     }
     None
 }
 
-fn read_position(rest: &mut &[u8]) -> Option<Cursor> {
-    let shard = read(rest)? as u8;
-    let next = read(rest)?;
-    let sent = next.wrapping_add(read(rest)?);
-    let count = read(rest)?;
-    let mut last = next;
+fn read_cursor(input: &mut &[u8]) -> Option<Cursor> {
+    let shard = read_varint(input)? as u8;
+    let next = read_varint(input)?;
+    let sent = next.wrapping_add(read_varint(input)?);
+    let count = read_varint(input)?;
+    let mut previous = next;
     let received = (0..count).map_while(|_| {
-        last = last.wrapping_add(read(rest)?);
-        Some(Offset::new(last))
+        previous = previous.wrapping_add(read_varint(input)?);
+        Some(Offset::new(previous))
     });
     Some(Cursor {
         shard,
@@ -94,14 +94,14 @@ mod tests {
 
     use super::*;
 
-    fn number() -> impl Strategy<Value = Offset> {
-        let numbers = prop_oneof![0..1_000_u64, Just(u64::MAX), any::<u64>()];
-        numbers.prop_map(Offset::new)
+    fn offset() -> impl Strategy<Value = Offset> {
+        let values = prop_oneof![0..1_000_u64, Just(u64::MAX), any::<u64>()];
+        values.prop_map(Offset::new)
     }
 
-    fn position() -> impl Strategy<Value = Cursor> {
-        let received = prop::collection::vec(number(), 0..4);
-        let parts = (any::<u8>(), number(), number(), received);
+    fn cursor() -> impl Strategy<Value = Cursor> {
+        let received = prop::collection::vec(offset(), 0..4);
+        let parts = (any::<u8>(), offset(), offset(), received);
         parts.prop_map(|(shard, next, sent, received)| Cursor {
             shard,
             next,
@@ -112,26 +112,29 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_is_lost(positions in prop::collection::vec(position(), 0..5)) {
-            let packed = CompactCursors::of(&positions);
-            prop_assert_eq!(packed.iter().collect::<Vec<_>>(), positions);
+        fn encoding_round_trips(cursors in prop::collection::vec(cursor(), 0..5)) {
+            let compact = CompactCursors::new(&cursors);
+            prop_assert_eq!(compact.iter().collect::<Vec<_>>(), cursors);
         }
 
         #[test]
-        fn any_bytes_can_be_read(bytes in prop::collection::vec(any::<u8>(), 0..99)) {
-            let most = bytes.len();
-            prop_assert!(CompactCursors(bytes.into()).iter().count() <= most);
+        fn arbitrary_bytes_decode_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..99)) {
+            let max_cursors = bytes.len();
+            prop_assert!(CompactCursors(bytes.into()).iter().count() <= max_cursors);
         }
     }
 
     #[test]
-    fn who_waits_takes_little() {
-        let waits = |shard| Cursor {
+    fn idle_cursor_takes_six_bytes() {
+        let idle_cursor = |shard| Cursor {
             shard,
             next: Offset::new(1_000_000),
             sent: Offset::new(1_000_000),
             received: Vec::new(),
         };
-        assert_eq!(CompactCursors::of(&[0, 1, 2, 3].map(waits)).bytes(), 24);
+        assert_eq!(
+            CompactCursors::new(&[0, 1, 2, 3].map(idle_cursor)).bytes(),
+            24
+        );
     }
 }

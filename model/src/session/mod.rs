@@ -1,11 +1,16 @@
-//! Sessions that are to outlive their connection, and the node that serves it.
+//! Persistent MQTT sessions, which are stored in the cluster state so that they outlive both their
+//! connection and the node that serves it. Their messages are in the sharded message log; a session
+//! holds one cursor per shard.
 //!
 //! ```text
-//! ClaimSession ──> served ── LeaveSession, or the node is down ──> ends at some time
-//!                    ^                                              |         |
-//!                    `── ClaimSession: Entered, and it goes on ─────'         v
-//!                                          Release, another kind of claim: it is over
+//! ClaimSession ──> connected ── LeaveSession, or its node goes down ──> offline
+//!                     ^                                                  |    |
+//!                     `────────────── ClaimSession resumes it ───────────'    v
+//!                               expiry, Release or a non-persistent claim: deleted
 //! ```
+//!
+//! `client_id`, `owner` and `will` hold the per-client types that also apply to non-persistent
+//! sessions. `cursors` is the compact encoding of a session's cursors.
 
 pub mod client_id;
 pub(crate) mod cursors;
@@ -22,65 +27,67 @@ use crate::session::will::Will;
 use crate::state::digest::RowHasher;
 use crate::topic::filter::TopicFilter;
 
-/// As an expiry it means never.
-pub(crate) const FOR_EVER_S: u32 = u32::MAX;
-/// How long a node has to leave a session in order whose client has come to another one.
-pub const LEAVE_MS: u64 = 192;
+/// The session expiry interval that means "never expires".
+pub(crate) const NEVER_EXPIRES_S: u32 = u32::MAX;
+/// How long the current owner has to hand a session over cleanly after its client has connected to
+/// another node.
+pub const HANDOVER_TIMEOUT_MS: u64 = 192;
 
 // Sizes charged against replicated limits. They must be equal on all cores, so they are not derived
 // from the memory layout. Each is at least the encoded size.
-const POSITION_BYTES: usize = 48;
+const CURSOR_BYTES: usize = 48;
 const OFFSET_BYTES: usize = 8;
 const PACKET_ID_BYTES: usize = 2;
 
-/// How far a session is in one shard of the message log.
+/// A session's progress in one shard of the message log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Cursor {
     pub shard: u8,
-    /// It is done with all messages before this one.
+    /// All messages before this offset have been consumed.
     pub next: Offset,
-    /// Its client may have been sent those before this one.
+    /// Messages before this offset may already have been sent to the client.
     pub sent: Offset,
-    /// Those of QoS 2 from there on that its client has for good.
+    /// QoS 2 messages at or after `next` whose receipt the client has confirmed.
     pub received: Vec<Offset>,
 }
 
-/// How far a session is, for another node to go on.
+/// A session's delivery progress, committed so that another node can resume it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionCheckpoint {
-    /// By shard. What is known of other shards stays.
-    pub positions: Vec<Cursor>,
-    /// Ids of messages of QoS 2 that its client has published and not released. They are with
-    /// their receivers, or on their way.
-    pub taken: Vec<u16>,
+    /// At most one cursor per shard. Shards that are not listed keep their stored cursor.
+    pub cursors: Vec<Cursor>,
+    /// Packet IDs of the QoS 2 messages that the client has published but not yet released with
+    /// PUBREL. These messages have been, or are being, delivered.
+    pub awaiting_rel: Vec<u16>,
 }
 
-/// What a claim says of the session.
+/// The parameters of a claim: a node's request to own a client ID and its persistent session.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionRequest {
-    /// As of any claim.
+    /// The current owner's epoch, or `None` if there is no owner. The claim fails on a mismatch.
     pub expected: Option<Epoch>,
-    /// What there was is over.
-    pub is_clean: bool,
+    /// Discard any existing session (MQTT Clean Start).
+    pub clean_start: bool,
     pub expiry_s: u32,
-    /// Nobody else gets the session.
+    /// The client's user name. Only the same user may claim the session later.
     pub user: Option<String>,
     pub will: Option<Will>,
-    /// Where a new session begins: how far the log was at some time before.
-    pub positions: Vec<Cursor>,
-    /// The origin has served the session under the expected epoch, and knows all of it.
-    pub is_known: bool,
-    /// The node that serves the client has had its time to leave the session in order.
-    pub is_urgent: bool,
+    /// The initial cursors for a new session: the end of each shard at some earlier time.
+    pub cursors: Vec<Cursor>,
+    /// The requesting node served the session under the `expected` epoch and still has all of its
+    /// state.
+    pub has_local_state: bool,
+    /// Do not wait for the current owner to hand the session over: it has already had its time.
+    pub force_takeover: bool,
 }
 
-/// What a session wants, and how.
+/// A subscription of a persistent session.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Subscription {
     pub filter: TopicFilter,
-    /// Messages of later entries are for it, and no others.
+    /// The subscription matches only messages published after this revision.
     pub since: Revision,
-    pub terms: SubscriptionParams,
+    pub params: SubscriptionParams,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -88,273 +95,284 @@ pub struct SubscriptionParams {
     pub qos: QoS,
     pub no_local: bool,
     pub retain_as_published: bool,
-    /// Its messages come out of the log, though they need not arrive any more: some may wait there from
-    /// the time when they had to.
+    /// The subscription was downgraded to QoS 0 but is still served from the message log, which may
+    /// hold messages for it from before the downgrade.
     pub was_logged: bool,
-    /// 0 for none.
+    /// The MQTT subscription identifier, or 0 if there is none.
     pub id: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SubscriptionRequest {
     pub epoch: Epoch,
-    /// When it begins, the cluster says.
+    /// Its `since` is ignored: the state machine assigns it.
     pub subscription: Subscription,
 }
 
-/// What whoever has claimed a session gets.
+/// The session state returned to the node whose claim succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionGrant {
     pub epoch: Epoch,
     pub session: SessionId,
-    /// Under which the session was served before; none for a new one. If it is that of its node, that
-    /// knows the session.
-    pub before: Option<Epoch>,
-    pub progress: SessionCheckpoint,
-    /// No node has sent its client what was published later.
-    pub seen: Timestamp,
-    /// None for who knows them.
+    /// The session's previous epoch, or `None` for a new session. If the claiming node held that
+    /// epoch, its local state is still valid.
+    pub previous_epoch: Option<Epoch>,
+    pub checkpoint: SessionCheckpoint,
+    /// No message published after this time has been sent to the client.
+    pub sent_until: Timestamp,
+    /// Empty if the claiming node already has the subscriptions.
     pub subscriptions: Vec<Subscription>,
-    /// Of the last connection, for the claimer to publish.
+    /// The will of the previous connection, which the claiming node must publish.
     pub will: Option<Will>,
 }
 
-/// A session as the cluster keeps it.
+/// A session's row in the cluster state.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct PersistentSession {
     pub id: SessionId,
-    /// Of the last claim. If the session has lost messages since, it is another one: whoever had it
-    /// does not know it any more.
+    /// The epoch of the last claim. It also changes when the session loses messages, which
+    /// invalidates the previous owner's local state.
     pub epoch: Epoch,
     pub user: Option<Box<str>>,
     pub expiry_s: u32,
-    /// None while its client is connected.
-    pub ends: Option<Timestamp>,
-    pub positions: CompactCursors,
-    /// Until when a node may have sent its client something: when that said last how far the session is,
-    /// or when it was given up.
-    pub seen: Timestamp,
-    /// As of its progress.
-    pub taken: Box<[u16]>,
-    /// Who waits for its node to leave it.
-    pub awaited: Option<Box<Awaited>>,
+    /// When the session expires. `None` while its client is connected.
+    pub expires: Option<Timestamp>,
+    pub cursors: CompactCursors,
+    /// The latest time at which a message may have been sent to the client: that of the last
+    /// checkpoint, or of losing the owner without a handover.
+    pub sent_until: Timestamp,
+    /// See `SessionCheckpoint::awaiting_rel`.
+    pub awaiting_rel: Box<[u16]>,
+    /// Set while another node waits for the owner to hand the session over.
+    pub pending_handover: Option<Box<PendingHandover>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(crate) struct Awaited {
-    /// The last of them.
-    pub by: NodeId,
-    /// The first of them.
+pub(crate) struct PendingHandover {
+    /// The node that most recently requested the handover.
+    pub requester: NodeId,
+    /// When the handover was first requested.
     pub since: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct PersistentSubscription {
     pub since: Revision,
-    pub terms: SubscriptionParams,
+    pub params: SubscriptionParams,
 }
 
 impl SessionCheckpoint {
     pub(crate) fn bytes(&self) -> usize {
-        let positions = self.positions.iter().map(Cursor::bytes);
-        positions.sum::<usize>() + self.taken.len() * PACKET_ID_BYTES
+        let cursors = self.cursors.iter().map(Cursor::bytes);
+        cursors.sum::<usize>() + self.awaiting_rel.len() * PACKET_ID_BYTES
     }
 
     fn hash(&self, hasher: &mut RowHasher) {
-        self.positions.iter().for_each(|it| it.hash(hasher));
-        hash_taken(&self.taken, hasher);
+        self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
+        hash_packet_ids(&self.awaiting_rel, hasher);
     }
 }
 
-fn hash_taken(taken: &[u16], hasher: &mut RowHasher) {
-    hasher.number(taken.len() as u64);
-    taken.iter().for_each(|id| hasher.number(u64::from(*id)));
+fn hash_packet_ids(packet_ids: &[u16], hasher: &mut RowHasher) {
+    hasher.write_u64(packet_ids.len() as u64);
+    packet_ids
+        .iter()
+        .for_each(|id| hasher.write_u64(u64::from(*id)));
 }
 
 impl Cursor {
-    /// Takes over what is told later, and does not go back: a message that the client has for good
-    /// counts all the same.
-    fn advance(&mut self, told: &Self) {
-        let next = self.next.max(told.next);
-        let received = told.received.iter().copied();
+    /// Merges a newer checkpoint. `next` never moves backwards, but the newer `received` list is
+    /// used even if its `next` is lower.
+    fn advance(&mut self, newer: &Self) {
+        let next = self.next.max(newer.next);
+        let received = newer.received.iter().copied();
         *self = Self {
             shard: self.shard,
             next,
-            sent: told.sent.max(next),
-            received: received.filter(|message| *message >= next).collect(),
+            sent: newer.sent.max(next),
+            received: received.filter(|offset| *offset >= next).collect(),
         };
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        POSITION_BYTES + self.received.len() * OFFSET_BYTES
+        CURSOR_BYTES + self.received.len() * OFFSET_BYTES
     }
 
     fn hash(&self, hasher: &mut RowHasher) {
-        hasher.number(u64::from(self.shard));
-        hasher.number(self.next.get());
-        hasher.number(self.sent.get());
-        hasher.number(self.received.len() as u64);
+        hasher.write_u64(u64::from(self.shard));
+        hasher.write_u64(self.next.get());
+        hasher.write_u64(self.sent.get());
+        hasher.write_u64(self.received.len() as u64);
         let received = self.received.iter();
-        received.for_each(|message| hasher.number(message.get()));
+        received.for_each(|offset| hasher.write_u64(offset.get()));
     }
 }
 
 impl SessionRequest {
     pub(crate) fn bytes(&self) -> usize {
-        let positions = self.positions.iter().map(Cursor::bytes);
+        let cursors = self.cursors.iter().map(Cursor::bytes);
         let user = self.user.as_ref().map_or(0, String::len);
-        user + self.will.as_ref().map_or(0, Will::bytes) + positions.sum::<usize>()
+        user + self.will.as_ref().map_or(0, Will::bytes) + cursors.sum::<usize>()
     }
 }
 
 impl Subscription {
-    /// Whether its messages come out of the log: those that have to arrive, and are for one session
-    /// alone.
+    /// Whether this subscription is served from the message log: it is not shared, and its QoS is
+    /// or was above 0.
     pub fn is_logged(&self) -> bool {
-        is_logged(&self.filter, self.terms)
+        is_logged(&self.filter, self.params)
     }
 }
 
-/// The same of what is kept in two parts.
-pub(crate) fn is_logged(filter: &TopicFilter, terms: SubscriptionParams) -> bool {
-    let is_logged = terms.qos != QoS::AtMostOnce || terms.was_logged;
+/// Like `Subscription::is_logged`, for a filter and parameters that are stored separately.
+pub(crate) fn is_logged(filter: &TopicFilter, params: SubscriptionParams) -> bool {
+    let is_logged = params.qos != QoS::AtMostOnce || params.was_logged;
     is_logged && filter.share_group().is_none()
 }
 
-/// Whether its messages are in the log for all of its group.
-pub(crate) fn is_for_group(filter: &TopicFilter, terms: SubscriptionParams) -> bool {
-    terms.qos != QoS::AtMostOnce && filter.share_group().is_some()
+/// Whether this is a shared subscription with QoS above 0, whose messages are logged for the group
+/// as a whole.
+pub(crate) fn is_logged_for_group(filter: &TopicFilter, params: SubscriptionParams) -> bool {
+    params.qos != QoS::AtMostOnce && filter.share_group().is_some()
 }
 
 impl SessionGrant {
-    /// What the reply takes in the state.
-    pub(crate) fn weight(&self) -> usize {
+    /// The approximate size of this grant while it is cached as a reply in the cluster state.
+    pub(crate) fn size(&self) -> usize {
         let subscriptions = self.subscriptions.iter();
-        let subscriptions =
-            subscriptions.map(|it| PersistentSubscription::ROW_BYTES + it.filter.as_str().len());
+        let subscriptions = subscriptions.map(|subscription| {
+            PersistentSubscription::ROW_OVERHEAD_BYTES + subscription.filter.as_str().len()
+        });
         let will = self.will.as_ref().map_or(0, Will::bytes);
-        subscriptions.sum::<usize>() + self.progress.bytes() + will
+        subscriptions.sum::<usize>() + self.checkpoint.bytes() + will
     }
 
-    /// All but the will.
+    /// Hashes everything except the will. Of the subscriptions, only the count is hashed.
     pub(crate) fn hash(&self, hasher: &mut RowHasher) {
-        hasher.number(self.epoch.revision().get());
-        hasher.number(self.session.get());
-        hasher.optional(self.before.map(|epoch| epoch.revision().get()));
-        self.progress.hash(hasher);
-        hasher.number(self.seen.get());
-        hasher.number(self.subscriptions.len() as u64);
+        hasher.write_u64(self.epoch.revision().get());
+        hasher.write_u64(self.session.get());
+        hasher.write_option(self.previous_epoch.map(|epoch| epoch.revision().get()));
+        self.checkpoint.hash(hasher);
+        hasher.write_u64(self.sent_until.get());
+        hasher.write_u64(self.subscriptions.len() as u64);
     }
 }
 
 impl PersistentSession {
-    /// What the row takes besides its texts, about.
-    pub(crate) const ROW_BYTES: usize = 192;
+    /// Approximate size of a session row, excluding its variable-length fields.
+    pub(crate) const ROW_OVERHEAD_BYTES: usize = 192;
 
-    pub(crate) fn weight(&self, client: &ClientId) -> usize {
+    pub(crate) fn size(&self, client: &ClientId) -> usize {
         let user = self.user.as_ref().map_or(0, |user| user.len());
-        let progress = self.positions.bytes() + self.taken.len() * PACKET_ID_BYTES;
-        Self::ROW_BYTES + client.as_str().len() + user + progress
+        let checkpoint_bytes = self.cursors.bytes() + self.awaiting_rel.len() * PACKET_ID_BYTES;
+        Self::ROW_OVERHEAD_BYTES + client.as_str().len() + user + checkpoint_bytes
     }
 
-    pub(crate) fn progress(&self) -> SessionCheckpoint {
+    pub(crate) fn checkpoint(&self) -> SessionCheckpoint {
         SessionCheckpoint {
-            positions: self.positions.iter().collect(),
-            taken: self.taken.to_vec(),
+            cursors: self.cursors.iter().collect(),
+            awaiting_rel: self.awaiting_rel.to_vec(),
         }
     }
 
     pub(crate) fn hash(&self, hasher: &mut RowHasher) {
-        hasher.number(self.id.get());
-        hasher.number(self.epoch.revision().get());
-        hasher.optional(self.user.as_ref().map(|user| user.len() as u64));
-        hasher.text(self.user.as_deref().unwrap_or_default());
-        hasher.number(u64::from(self.expiry_s));
-        hasher.optional(self.ends.map(Timestamp::get));
-        let awaited = self.awaited.as_deref();
-        hasher.optional(awaited.map(|awaited| awaited.by.get()));
-        hasher.optional(awaited.map(|awaited| awaited.since.get()));
-        self.positions.iter().for_each(|it| it.hash(hasher));
-        hasher.number(self.seen.get());
-        hash_taken(&self.taken, hasher);
+        hasher.write_u64(self.id.get());
+        hasher.write_u64(self.epoch.revision().get());
+        hasher.write_option(self.user.as_ref().map(|user| user.len() as u64));
+        hasher.write_str(self.user.as_deref().unwrap_or_default());
+        hasher.write_u64(u64::from(self.expiry_s));
+        hasher.write_option(self.expires.map(Timestamp::get));
+        let pending_handover = self.pending_handover.as_deref();
+        hasher.write_option(
+            pending_handover.map(|pending_handover| pending_handover.requester.get()),
+        );
+        hasher.write_option(pending_handover.map(|pending_handover| pending_handover.since.get()));
+        self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
+        hasher.write_u64(self.sent_until.get());
+        hash_packet_ids(&self.awaiting_rel, hasher);
     }
 
-    /// Its client goes at that time.
-    pub(crate) fn end_after(&mut self, time: Timestamp) {
-        self.ends = Some(match self.expiry_s {
-            FOR_EVER_S => Timestamp::NEVER,
+    /// Starts the expiry interval for a client that disconnected at `time`.
+    pub(crate) fn start_expiry(&mut self, time: Timestamp) {
+        self.expires = Some(match self.expiry_s {
+            NEVER_EXPIRES_S => Timestamp::NEVER,
             seconds => time.plus_millis(u64::from(seconds) * 1_000),
         });
     }
 
-    pub(crate) fn is_over(&self, time: Timestamp) -> bool {
-        self.ends.is_some_and(|ends| ends <= time)
+    pub(crate) fn has_expired(&self, time: Timestamp) -> bool {
+        self.expires.is_some_and(|expires| expires <= time)
     }
 
-    /// Takes over what its node says at that time.
-    pub(crate) fn advance(&mut self, progress: &SessionCheckpoint, time: Timestamp) {
-        self.positions.change(|known_positions| {
-            for position in &progress.positions {
-                let mut known = known_positions.iter_mut();
-                match known.find(|known| known.shard == position.shard) {
-                    Some(known) => known.advance(position),
-                    None => known_positions.push(position.clone()),
+    /// Merges a checkpoint that the owner committed at `time`.
+    pub(crate) fn apply_checkpoint(&mut self, checkpoint: &SessionCheckpoint, time: Timestamp) {
+        self.cursors.update(|stored_cursors| {
+            for cursor in &checkpoint.cursors {
+                let mut stored = stored_cursors.iter_mut();
+                match stored.find(|stored| stored.shard == cursor.shard) {
+                    Some(stored) => stored.advance(cursor),
+                    None => stored_cursors.push(cursor.clone()),
                 }
             }
         });
-        self.seen = time;
-        self.taken = progress.taken.as_slice().into();
+        self.sent_until = time;
+        self.awaiting_rel = checkpoint.awaiting_rel.as_slice().into();
     }
 
-    /// It goes on from that message of the shard, under the epoch `lost` if it wants some of those
-    /// before. Not one that is served, or of which something is half done: only its node knows how
-    /// far that is.
-    pub(crate) fn pass_over(&mut self, shard: u8, next: Offset, lost: Option<Epoch>) {
-        if self.ends.is_none() {
+    /// Moves the cursor for `shard` forward to `next`. If that drops messages that the session
+    /// subscribed to, `loss_epoch` becomes its epoch.
+    ///
+    /// Does nothing while the client is connected or has a QoS 2 delivery in progress on that
+    /// shard, because only the owner knows the exact state then.
+    pub(crate) fn skip_to(&mut self, shard: u8, next: Offset, loss_epoch: Option<Epoch>) {
+        if self.expires.is_none() {
             return;
         }
-        let mut positions: Vec<Cursor> = self.positions.iter().collect();
-        if !positions.iter().any(|position| position.shard == shard) {
-            positions.push(Cursor {
+        let mut cursors: Vec<Cursor> = self.cursors.iter().collect();
+        if !cursors.iter().any(|cursor| cursor.shard == shard) {
+            cursors.push(Cursor {
                 shard,
                 ..Cursor::default()
             });
         }
-        let mut behind = positions.iter_mut().filter(|it| it.next < next);
-        if let Some(position) = behind.find(|it| it.shard == shard && it.received.is_empty()) {
-            position.next = next;
-            position.sent = position.sent.max(next);
-            self.positions = CompactCursors::of(&positions);
-            self.epoch = lost.unwrap_or(self.epoch);
+        let mut lagging = cursors.iter_mut().filter(|cursor| cursor.next < next);
+        if let Some(cursor) =
+            lagging.find(|cursor| cursor.shard == shard && cursor.received.is_empty())
+        {
+            cursor.next = next;
+            cursor.sent = cursor.sent.max(next);
+            self.cursors = CompactCursors::new(&cursors);
+            self.epoch = loss_epoch.unwrap_or(self.epoch);
         }
     }
 
-    /// Its node has not left it in order: nobody knows what its client was sent until that time.
-    pub(crate) fn lose_sight(&mut self, time: Timestamp) {
-        self.seen = time;
-        self.positions.change(|positions| {
-            for position in positions {
-                position.sent = Offset::LAST;
+    /// Records that the owner was lost without a handover, so any message up to `time` may already
+    /// have been sent to the client.
+    pub(crate) fn mark_owner_lost(&mut self, time: Timestamp) {
+        self.sent_until = time;
+        self.cursors.update(|cursors| {
+            for cursor in cursors {
+                cursor.sent = Offset::MAX;
             }
         });
     }
 }
 
 impl PersistentSubscription {
-    /// What the row takes besides its text, about, with what is derived from it.
-    const ROW_BYTES: usize = 160;
+    /// Approximate size of a subscription row and its index entries, excluding its strings.
+    const ROW_OVERHEAD_BYTES: usize = 160;
 
-    pub(crate) fn weight(client: &ClientId, filter: &TopicFilter) -> usize {
-        Self::ROW_BYTES + client.as_str().len() + filter.as_str().len()
+    pub(crate) fn size(client: &ClientId, filter: &TopicFilter) -> usize {
+        Self::ROW_OVERHEAD_BYTES + client.as_str().len() + filter.as_str().len()
     }
 
     pub(crate) fn hash(&self, hasher: &mut RowHasher) {
-        let terms = self.terms;
-        hasher.number(self.since.get());
-        hasher.number(terms.qos as u64);
-        hasher.number(u64::from(terms.no_local));
-        hasher.number(u64::from(terms.retain_as_published));
-        hasher.number(u64::from(terms.was_logged));
-        hasher.number(u64::from(terms.id));
+        let params = self.params;
+        hasher.write_u64(self.since.get());
+        hasher.write_u64(params.qos as u64);
+        hasher.write_u64(u64::from(params.no_local));
+        hasher.write_u64(u64::from(params.retain_as_published));
+        hasher.write_u64(u64::from(params.was_logged));
+        hasher.write_u64(u64::from(params.id));
     }
 }

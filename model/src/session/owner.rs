@@ -1,4 +1,4 @@
-//! Who serves a client.
+//! The record of which node currently owns an MQTT client ID, and so may serve that client.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use crate::ids::{Epoch, Incarnation, NodeId};
 pub struct Owner {
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// Grows with every claim of the client; what comes under an older one is
-    /// refused.
+    /// Increases each time a node claims the client ID. Commands that carry an older epoch are
+    /// rejected.
     pub epoch: Epoch,
 }

@@ -1,12 +1,12 @@
-//! What is published for a client that went without a goodbye.
+//! MQTT wills, published when a client disconnects abnormally.
 //!
-//! The cluster keeps it along with the claim of the client, so that it outlives the node
-//! that serves it. Whoever takes it out publishes it: there is one who does.
+//! A will is stored in the cluster state together with the claim of its client ID, so it outlives
+//! the node that serves the client. Only the node that removes it from the state publishes it.
 //!
 //! ```text
-//! ClaimWithWill ──> kept ── the connection breaks: TakeWill ─────────────> its node publishes
-//!                    |───── another claim: Inherited ────────────────────> the claimer does
-//!                    `───── the node is down: due ── OfferWills, TakeWill ─> some other does
+//! ClaimWithWill ──> stored ── connection lost: TakeWill ──────────> the owner publishes it
+//!                     |────── client claimed again ───────────────> the new owner does
+//!                     `────── owner down: OfferWills, TakeWill ───> another node does
 //! ```
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -19,25 +19,26 @@ use crate::topic::name::TopicName;
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Will {
     pub topic: TopicName,
-    /// Expires never: that begins to count when it is published.
+    /// Its `expires` is `None`: the expiry interval, `expiry_s`, starts only when the will is
+    /// published.
     pub message: Message,
     pub retain: bool,
-    /// How long the client has to come back.
+    /// The Will Delay Interval: how long the client has to reconnect before the will is published.
     pub delay_s: u32,
     pub expiry_s: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct StoredWill {
-    /// Of the claim that it came with.
+    /// The epoch of the claim that registered the will.
     pub epoch: Epoch,
     pub will: Will,
-    /// From when on a node is to publish it; none while the one lives that serves the client.
+    /// When the will should be published. `None` while the client's owner is up.
     pub due: Option<Timestamp>,
 }
 
-/// What a row of the table takes besides its texts and bytes, about.
-const ROW_BYTES: usize = 96;
+/// Approximate size of a table row, excluding its client ID, topic and message.
+const ROW_OVERHEAD_BYTES: usize = 96;
 
 impl Will {
     pub(crate) fn bytes(&self) -> usize {
@@ -46,8 +47,8 @@ impl Will {
 }
 
 impl StoredWill {
-    /// That of a claim which is made in that entry.
-    pub(crate) fn of(will: &Will, revision: Revision) -> Self {
+    /// The will of a claim granted at `revision`.
+    pub(crate) fn new(will: &Will, revision: Revision) -> Self {
         Self {
             epoch: Epoch::new(revision),
             will: will.clone(),
@@ -55,8 +56,8 @@ impl StoredWill {
         }
     }
 
-    /// What the row counts against the bound of all wills.
-    pub(crate) fn weight(&self, client: &ClientId) -> usize {
-        ROW_BYTES + client.as_str().len() + self.will.bytes()
+    /// The bytes that this row counts towards `MAX_WILL_BYTES`.
+    pub(crate) fn size(&self, client: &ClientId) -> usize {
+        ROW_OVERHEAD_BYTES + client.as_str().len() + self.will.bytes()
     }
 }

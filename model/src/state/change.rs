@@ -1,5 +1,6 @@
-//! What an entry changed, as replicants are told: folding all changes into an
-//! empty view yields the view of the core that emitted them.
+//! Changes to the cluster view, the part of the replicated state that is streamed to replicants
+//! (nodes outside Raft). Applying all changes to an empty view yields the view of the node that
+//! emitted them.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -26,7 +27,7 @@ pub enum Change {
         node: NodeId,
         filter: TopicFilter,
     },
-    /// All routes of the node; one change however many they are.
+    /// Removes all routes of the node with a single change, however many there are.
     RoutesDropped {
         node: NodeId,
     },
@@ -54,8 +55,8 @@ pub enum Change {
 }
 
 impl Change {
-    /// Whether it says who is in the cluster, or up.
-    pub const fn is_about_members(&self) -> bool {
+    /// Whether the change affects cluster membership or a member's liveness.
+    pub const fn affects_members(&self) -> bool {
         matches!(
             self,
             Self::Formed(_) | Self::MemberSet(_) | Self::MemberRemoved { .. }

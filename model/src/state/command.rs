@@ -1,5 +1,7 @@
-//! What nodes ask of the cluster. Always in batches: one [`Batch`] is one Raft
-//! entry, made by the leader out of the requests that were waiting.
+//! The commands that nodes propose to the cluster state and to the message log's shards.
+//!
+//! A node (the *origin*) sends commands in a [`Request`]. The leader combines the waiting requests
+//! into one [`Batch`], which is one Raft entry.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -22,15 +24,15 @@ use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-/// One Raft entry. `time` is the leader's wall clock: no replica reads its own.
+/// One Raft entry. `time` is the leader's wall clock; replicas never read their own.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Batch {
     pub time: Timestamp,
     pub requests: Vec<Request>,
 }
 
-/// What one node has in flight. It is retried under the same sequence until it
-/// is answered, and applied once.
+/// The commands that one node has in flight. The request is retried with the same sequence number
+/// until it gets a response, and is applied once.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Request {
     pub origin: Origin,
@@ -38,49 +40,50 @@ pub struct Request {
     pub commands: Vec<Command>,
 }
 
-/// Every archived command takes the room of the largest one, so what is large
-/// and rare is archived apart.
+/// One requested change.
+///
+/// Every archived command is as large as the largest variant, so large, rarely used fields are
+/// boxed.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Command {
-    /// Makes the cluster; the first command of all. The founders are up.
+    /// Creates the cluster, with the founders as live members. Must be the first command.
     Form {
         #[rkyv(with = AsBox)]
         id: ClusterId,
         name: ClusterName,
         founders: Vec<Member>,
     },
-    /// Admits a node, which is down until its own `MemberUp`. Repeating it for
-    /// a member with the same key updates addresses and version, and asks no more
-    /// what let it in.
+    /// Admits a node, which stays down until it sends `MemberUp`. Repeating this for a member with
+    /// the same key updates its addresses and version without checking the credential again.
     AddMember {
         #[rkyv(with = AsBox)]
         candidate: Candidate,
-        admission: JoinCredential,
+        credential: JoinCredential,
     },
-    /// A node says that a life of it has begun. What its earlier lives left is
-    /// dropped. The one command that a new incarnation may begin with.
+    /// Registers a new incarnation of the origin and drops the routes and claims of the previous
+    /// one. Must be the first command of a new incarnation.
     MemberUp {
         incarnation: Incarnation,
         addresses: Vec<String>,
         version: String,
     },
-    /// The lease of that life ran out: its routes go, its clients are free.
+    /// Marks the incarnation down, dropping its routes and releasing its clients.
     MemberDown {
         node: NodeId,
         incarnation: Incarnation,
     },
-    /// The node is to leave; the leader removes it when it has no vote any more.
+    /// Marks the node as leaving. The leader removes it once it is no longer a Raft voter.
     RetireMember {
         node: NodeId,
-        /// The leader proposes it for whoever has asked.
-        asked_by: NodeId,
+        /// The node on whose behalf the leader proposes this.
+        requested_by: NodeId,
     },
-    /// The node has left or is forced out; its id is entombed.
+    /// Removes a node that has left or is forced out. A tombstone prevents reuse of its ID.
     RemoveMember {
         node: NodeId,
     },
 
-    /// The token works from now on, for that long.
+    /// Creates a join token that is valid for `lifetime_ms` from now.
     CreateToken {
         id: TokenId,
         role: TokenRole,
@@ -91,21 +94,21 @@ pub enum Command {
     RevokeToken {
         id: TokenId,
     },
-    /// The newest authority, which is to sign from now on. Its serial is the
-    /// one after the newest so far, or 1.
+    /// Adds a certificate authority, which signs from now on. `serial` must be one more than the
+    /// newest serial, or 1 for the first.
     AddAuthority {
         serial: u32,
         certificate: Vec<u8>,
         key: SecretKey,
     },
-    /// Ends a rotation: what that authority signed is trusted no more. Refused while
-    /// there is a member that has not been `renewed`, as one that has just come.
+    /// Completes a CA rotation by no longer trusting the old authority. Rejected if any member is
+    /// missing from `renewed`, for example because it has just joined.
     RemoveAuthority {
         serial: u32,
         renewed: Vec<NodeId>,
     },
 
-    /// Some client of the origin subscribed to the filter.
+    /// A client of the origin has subscribed to the filter.
     AddRoute {
         filter: TopicFilter,
     },
@@ -114,25 +117,25 @@ pub enum Command {
         filter: TopicFilter,
     },
 
-    /// The origin serves the client from now on, if `expected` is the epoch of
-    /// the present claim (none: nobody holds it).
+    /// Makes the origin the owner of the client ID, provided that `expected_epoch` is the epoch of
+    /// the current claim (`None` if the ID has no owner).
     Claim {
         client: ClientId,
-        expected: Option<Epoch>,
+        expected_epoch: Option<Epoch>,
     },
-    /// Ends the claim of that epoch.
+    /// Gives up the claim with this epoch.
     Release {
         client: ClientId,
         epoch: Epoch,
     },
 
-    /// Rejected if it would go beyond the bound. In the place of one that is there, the
-    /// number of messages is no obstacle.
+    /// Sets a retained message, unless that would exceed `quota`. Replacing an existing message is
+    /// exempt from the limit on the message count.
     Retain {
         topic: TopicName,
         #[rkyv(with = AsBox)]
         message: Message,
-        within: RetainedQuota,
+        quota: RetainedQuota,
     },
     ClearRetained {
         topic: TopicName,
@@ -157,94 +160,95 @@ pub enum Command {
         key: String,
     },
 
-    /// A claim of a client that has a will.
+    /// Like `Claim`, for a client that has a will.
     ClaimWithWill {
         client: ClientId,
         #[rkyv(with = AsBox)]
         will: Will,
-        expected: Option<Epoch>,
+        expected_epoch: Option<Epoch>,
     },
-    /// The will that came with that claim has no effect any more, or the origin publishes it:
-    /// if this is granted, and nobody else does.
+    /// Removes the will registered under this epoch, to discard or publish it. Only the node whose
+    /// command succeeds may publish it.
     TakeWill {
         client: ClientId,
         epoch: Epoch,
     },
-    /// The node is told of wills that are due, so that it takes them.
+    /// Notifies the node `to` of wills that are due, so that it takes and publishes them.
     OfferWills {
         to: NodeId,
     },
-    /// The node that serves the client is told to end its connection and its session.
+    /// Tells the client's owner to close its connection and end its session.
     Kick {
         client: ClientId,
     },
-    /// As `MemberDown`, by a leader that had not heard of that life for a lease at that time.
-    /// Much later another leader may have heard of it, so it counts no more.
-    GiveUp {
+    /// Like `MemberDown`, proposed by a leader that found the lease expired at `decided_at`.
+    /// Rejected if that is too long ago, because another leader may have renewed the lease since.
+    ExpireLease {
         node: NodeId,
         incarnation: Incarnation,
-        at: Timestamp,
+        decided_at: Timestamp,
     },
 
-    /// To a shard of the message log: keeps what a [`MessageWriter`](crate::message_log::MessageWriter)
-    /// has put together. The origin's view was at that revision.
-    KeepMessages {
-        view: Revision,
+    /// For a shard: appends messages encoded by a
+    /// [`MessageWriter`](crate::message_log::MessageWriter). `view_revision` is the cluster state
+    /// revision that the origin had applied.
+    Append {
+        view_revision: Revision,
         messages: Vec<u8>,
     },
-    /// To a shard: their publishers will not send those messages again.
+    /// For a shard: forgets these QoS 2 IDs, since their publishers will not resend the messages.
     ReleaseIds {
         ids: Vec<PublishId>,
     },
-    /// To a shard: nobody needs the messages before that one, and those nodes and sessions will
-    /// not be heard of again.
-    FreeMessages {
+    /// For a shard: marks the messages below `before` as no longer needed, and drops the
+    /// deduplication state of the given nodes and sessions.
+    Trim {
         before: Offset,
-        gone: Vec<NodeId>,
-        ended: Vec<SessionId>,
+        removed_nodes: Vec<NodeId>,
+        ended_sessions: Vec<SessionId>,
     },
 
-    /// A claim of a client whose session the cluster keeps, or is to keep from now on. After any
-    /// other claim it keeps none.
+    /// Claims a client ID and resumes or creates its persistent session. Any other kind of claim
+    /// deletes the session.
     ClaimSession {
         client: ClientId,
         #[rkyv(with = AsBox)]
-        wish: SessionRequest,
+        request: SessionRequest,
     },
-    /// The session of a client that the origin serves has a subscription.
+    /// Adds or replaces a subscription of a persistent session that the origin owns.
     Subscribe {
         client: ClientId,
         #[rkyv(with = AsBox)]
-        wish: SubscriptionRequest,
+        request: SubscriptionRequest,
     },
     Unsubscribe {
         client: ClientId,
         epoch: Epoch,
         filter: TopicFilter,
     },
-    /// How far such a session is.
-    NoteProgress {
+    /// Checkpoints the cursors and in-flight state of a persistent session.
+    CommitCursors {
         client: ClientId,
         epoch: Epoch,
         #[rkyv(with = AsBox)]
-        progress: SessionCheckpoint,
+        checkpoint: SessionCheckpoint,
     },
-    /// Its client has gone. If it does not come back, the session is over after so long.
+    /// The client has disconnected. Its session expires after `expiry_s` unless it reconnects.
     LeaveSession {
         client: ClientId,
         epoch: Epoch,
-        /// None if the origin has not let it in, and does not serve it any longer: then what the
-        /// claim has said holds.
+        /// `None` if the origin never accepted the connection and also gives up ownership. The
+        /// expiry interval from the claim then applies.
         expiry_s: Option<u32>,
     },
-    /// Ends those that nobody has come back for in time.
-    EndSessions,
-    /// These go on from that message of the shard, while their clients are away.
-    PassOver {
+    /// Deletes a bounded number of sessions whose expiry time has passed.
+    ExpireSessions,
+    /// Moves the cursors of offline sessions in `shard` forward to the given offsets.
+    AdvanceCursors {
         shard: u8,
         sessions: Vec<(ClientId, Offset)>,
-        /// They do not get what they want of those before it. Otherwise they want none.
-        is_loss: bool,
+        /// Whether the skipped range contains messages for these sessions, which they then lose.
+        drops_messages: bool,
     },
 }
 

@@ -1,4 +1,4 @@
-//! How large a command will be once encoded.
+//! An upper bound on the encoded size of a command, used to limit requests before proposing them.
 
 #![allow(
     clippy::disallowed_methods,
@@ -12,11 +12,11 @@ use crate::cluster::token::TOKEN_KEY_BYTES;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::state::command::Command;
 
-/// Alignment and pointers of the values outside the command itself.
+/// Allowance for the alignment and pointer of a value stored outside the command itself.
 const SLACK_BYTES: usize = 32;
 
-/// An upper bound of what a command adds to an encoded request: its own size
-/// in memory, which exceeds the archived one, and every byte it points to.
+/// An upper bound on the bytes that `command` adds to an encoded request: its size in memory, which
+/// exceeds its archived size, plus all data it points to.
 pub fn command_bytes(command: &Command) -> usize {
     size_of::<Command>() + 2 * SLACK_BYTES + heap_bytes(command)
 }
@@ -31,11 +31,11 @@ fn heap_bytes(command: &Command) -> usize {
             addresses, version, ..
         } => addresses_bytes(addresses) + version.len(),
         Command::MemberDown { .. }
-        | Command::GiveUp { .. }
+        | Command::ExpireLease { .. }
         | Command::RetireMember { .. }
         | Command::RemoveMember { .. }
         | Command::OfferWills { .. }
-        | Command::EndSessions
+        | Command::ExpireSessions
         | Command::RevokeToken { .. } => 0,
         Command::RemoveAuthority { renewed, .. } => size_of_val(renewed.as_slice()),
         Command::CreateToken { .. } => TOKEN_KEY_BYTES,
@@ -54,28 +54,30 @@ fn heap_bytes(command: &Command) -> usize {
         Command::RemoveSetting { key } => key.len(),
         Command::ClaimWithWill { client, will, .. } => client.as_str().len() + will.bytes(),
         Command::TakeWill { client, .. } | Command::Kick { client } => client.as_str().len(),
-        Command::KeepMessages { messages, .. } => messages.len(),
+        Command::Append { messages, .. } => messages.len(),
         Command::ReleaseIds { ids } => size_of_val(ids.as_slice()),
-        Command::FreeMessages { gone, ended, .. } => {
-            size_of_val(gone.as_slice()) + size_of_val(ended.as_slice())
+        Command::Trim {
+            removed_nodes,
+            ended_sessions,
+            ..
+        } => size_of_val(removed_nodes.as_slice()) + size_of_val(ended_sessions.as_slice()),
+        Command::ClaimSession { client, request } => {
+            client.as_str().len() + size_of::<SessionRequest>() + request.bytes()
         }
-        Command::ClaimSession { client, wish } => {
-            client.as_str().len() + size_of::<SessionRequest>() + wish.bytes()
-        }
-        Command::Subscribe { client, wish } => {
-            let filter = wish.subscription.filter.as_str();
+        Command::Subscribe { client, request } => {
+            let filter = request.subscription.filter.as_str();
             client.as_str().len() + size_of::<SubscriptionRequest>() + filter.len()
         }
         Command::Unsubscribe { client, filter, .. } => {
             client.as_str().len() + filter.as_str().len()
         }
-        Command::NoteProgress {
-            client, progress, ..
-        } => client.as_str().len() + size_of::<SessionCheckpoint>() + progress.bytes(),
+        Command::CommitCursors {
+            client, checkpoint, ..
+        } => client.as_str().len() + size_of::<SessionCheckpoint>() + checkpoint.bytes(),
         Command::LeaveSession { client, .. } => client.as_str().len(),
-        Command::PassOver { sessions, .. } => {
-            let texts = sessions.iter().map(|(client, _)| client.as_str().len());
-            size_of_val(sessions.as_slice()) + texts.sum::<usize>()
+        Command::AdvanceCursors { sessions, .. } => {
+            let id_lengths = sessions.iter().map(|(client, _)| client.as_str().len());
+            size_of_val(sessions.as_slice()) + id_lengths.sum::<usize>()
         }
     }
 }
@@ -97,8 +99,8 @@ fn candidate_bytes(candidate: &Candidate) -> usize {
 }
 
 fn addresses_bytes(addresses: &[String]) -> usize {
-    let bytes = |address: &String| size_of::<String>() + SLACK_BYTES + address.len();
-    addresses.iter().map(bytes).sum()
+    let address_bytes = |address: &String| size_of::<String>() + SLACK_BYTES + address.len();
+    addresses.iter().map(address_bytes).sum()
 }
 
 fn subject_bytes(subject: &BanSubject) -> usize {
@@ -146,7 +148,8 @@ mod tests {
         .len()
     }
 
-    fn commands(text: &str) -> Vec<Command> {
+    /// Sample commands whose variable-length fields scale with `text`.
+    fn sample_commands(text: &str) -> Vec<Command> {
         let filter = TopicFilter::new(text).unwrap();
         let topic = TopicName::new(text).unwrap();
         let client = ClientId::new(text).unwrap();
@@ -177,7 +180,7 @@ mod tests {
             name: ClusterName::new("c").unwrap(),
             founders: vec![member.clone(), member.clone()],
         };
-        let announce = Command::MemberUp {
+        let member_up = Command::MemberUp {
             incarnation: Incarnation::new(1),
             addresses: member.addresses,
             version: text(),
@@ -185,14 +188,14 @@ mod tests {
         let id = PublishId {
             unreleased: UnreleasedId {
                 session: SessionId::new(1),
-                packet: 1,
+                packet_id: 1,
             },
             epoch: Epoch::new(Revision::new(1)),
         };
-        let expected = Some(Epoch::new(Revision::new(1)));
+        let expected_epoch = Some(Epoch::new(Revision::new(1)));
         let claim = Command::Claim {
             client: client.clone(),
-            expected,
+            expected_epoch,
         };
         let message = Message {
             qos: QoS::AtLeastOnce,
@@ -213,7 +216,7 @@ mod tests {
         };
         vec![
             form,
-            announce,
+            member_up,
             claim,
             Command::Kick {
                 client: client.clone(),
@@ -221,11 +224,11 @@ mod tests {
             Command::ClaimWithWill {
                 client,
                 will,
-                expected,
+                expected_epoch,
             },
             Command::AddMember {
                 candidate,
-                admission: JoinCredential::Token(TokenId::new(1)),
+                credential: JoinCredential::Token(TokenId::new(1)),
             },
             Command::CreateToken {
                 id: TokenId::new(1),
@@ -242,7 +245,7 @@ mod tests {
             Command::Retain {
                 topic: topic.clone(),
                 message,
-                within: RetainedQuota::NONE,
+                quota: RetainedQuota::UNLIMITED,
             },
             Command::ClearRetained { topic },
             Command::Ban {
@@ -259,21 +262,21 @@ mod tests {
                 serial: 1,
                 renewed: vec![NodeId::new(1); text().len()],
             },
-            Command::KeepMessages {
-                view: Revision::new(1),
+            Command::Append {
+                view_revision: Revision::new(1),
                 messages: text().into_bytes(),
             },
             Command::ReleaseIds {
                 ids: vec![id; text().len()],
             },
-            Command::FreeMessages {
+            Command::Trim {
                 before: Offset::new(1),
-                gone: vec![NodeId::new(1); text().len()],
-                ended: vec![SessionId::new(1); text().len()],
+                removed_nodes: vec![NodeId::new(1); text().len()],
+                ended_sessions: vec![SessionId::new(1); text().len()],
             },
             Command::RetireMember {
                 node: NodeId::new(1),
-                asked_by: NodeId::new(2),
+                requested_by: NodeId::new(2),
             },
             Command::RemoveMember {
                 node: NodeId::new(1),
@@ -281,11 +284,11 @@ mod tests {
         ]
     }
 
-    fn of_sessions(text: &str) -> Vec<Command> {
+    fn sample_session_commands(text: &str) -> Vec<Command> {
         let client = ClientId::new(text).unwrap();
         let filter = TopicFilter::new(text).unwrap();
         let epoch = Epoch::new(Revision::new(1));
-        let position = Cursor {
+        let cursor = Cursor {
             shard: 1,
             next: Offset::new(2),
             sent: Offset::new(2),
@@ -294,7 +297,7 @@ mod tests {
         let subscription = Subscription {
             filter: filter.clone(),
             since: Revision::new(1),
-            terms: SubscriptionParams {
+            params: SubscriptionParams {
                 qos: QoS::AtLeastOnce,
                 no_local: true,
                 retain_as_published: true,
@@ -305,20 +308,20 @@ mod tests {
         vec![
             Command::ClaimSession {
                 client: client.clone(),
-                wish: SessionRequest {
+                request: SessionRequest {
                     expected: Some(epoch),
-                    is_clean: true,
+                    clean_start: true,
                     expiry_s: 1,
                     user: Some(text.to_owned()),
                     will: None,
-                    positions: vec![position.clone(), position.clone()],
-                    is_known: false,
-                    is_urgent: false,
+                    cursors: vec![cursor.clone(), cursor.clone()],
+                    has_local_state: false,
+                    force_takeover: false,
                 },
             },
             Command::Subscribe {
                 client: client.clone(),
-                wish: SubscriptionRequest {
+                request: SubscriptionRequest {
                     epoch,
                     subscription,
                 },
@@ -328,37 +331,43 @@ mod tests {
                 epoch,
                 filter,
             },
-            Command::NoteProgress {
+            Command::CommitCursors {
                 client: client.clone(),
                 epoch,
-                progress: SessionCheckpoint {
-                    positions: vec![position.clone(), position],
-                    taken: vec![1; text.len()],
+                checkpoint: SessionCheckpoint {
+                    cursors: vec![cursor.clone(), cursor],
+                    awaiting_rel: vec![1; text.len()],
                 },
             },
-            Command::PassOver {
+            Command::AdvanceCursors {
                 shard: 1,
                 sessions: vec![(client.clone(), Offset::new(7)); 3],
-                is_loss: true,
+                drops_messages: true,
             },
             Command::LeaveSession {
                 client,
                 epoch,
                 expiry_s: Some(1),
             },
-            Command::EndSessions,
+            Command::ExpireSessions,
         ]
     }
 
     #[test]
-    fn no_command_is_larger_encoded_than_it_is_said_to_be() {
-        let empty = encoded_bytes(Vec::new());
+    fn estimate_is_upper_bound_of_encoded_size() {
+        let empty_request_bytes = encoded_bytes(Vec::new());
         for length in [1, 8, 9, 15, 16, 17, 100, 1_000] {
             let text = "x".repeat(length);
-            for command in commands(&text).into_iter().chain(of_sessions(&text)) {
-                let said = command_bytes(&command);
-                let encoded = encoded_bytes(vec![command.clone(); COPIES]) - empty;
-                assert!(encoded <= said * COPIES, "{said} a copy of {command:?}");
+            for command in sample_commands(&text)
+                .into_iter()
+                .chain(sample_session_commands(&text))
+            {
+                let estimate = command_bytes(&command);
+                let encoded = encoded_bytes(vec![command.clone(); COPIES]) - empty_request_bytes;
+                assert!(
+                    encoded <= estimate * COPIES,
+                    "estimate of {estimate} bytes is too low for {command:?}"
+                );
             }
         }
     }

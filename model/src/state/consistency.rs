@@ -1,6 +1,7 @@
-//! What must hold between the tables, whatever was applied.
+//! Invariants that span the tables of the cluster state. They hold after any sequence of commands,
+//! and are checked when a snapshot is restored.
 
-use crate::cluster::rules::misplaced;
+use crate::cluster::rules::find_invalid_slot;
 use crate::cluster::token::TokenRole;
 use crate::ids::{Incarnation, NodeId};
 use crate::limits::{MAX_AUTHORITIES, MAX_EVENTS, MAX_TOKENS};
@@ -9,134 +10,148 @@ use crate::state::core_tables::CoreRows;
 use crate::state::session_index;
 use crate::state::view::ViewTables;
 
-/// The first rule that is broken, in words.
-pub(super) fn broken_rule(
+/// Describes the first violated invariant, if any.
+pub(super) fn find_violation(
     progress: &Progress,
     view: &ViewTables,
     core: &CoreRows,
 ) -> Option<String> {
-    broken_members(view, core)
-        .or_else(|| broken_holdings(view, core))
-        .or_else(|| broken_sessions(view, core))
-        .or_else(|| broken_tokens(view, core))
-        .or_else(|| broken_authorities(core))
-        .or_else(|| broken_events(progress, core))
+    member_violation(view, core)
+        .or_else(|| ownership_violation(view, core))
+        .or_else(|| session_violation(view, core))
+        .or_else(|| token_violation(view, core))
+        .or_else(|| authority_violation(core))
+        .or_else(|| event_violation(progress, core))
 }
 
-fn broken_members(view: &ViewTables, core: &CoreRows) -> Option<String> {
+fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     for (node, member) in view.members.iter() {
         if *node != member.id {
-            return Some(format!("member {} stands under node {node}", member.id));
+            return Some(format!(
+                "member {} is stored under node ID {node}",
+                member.id
+            ));
         }
     }
-    if let Some(member) = misplaced(view.members.iter().map(|(_, member)| member)) {
+    if let Some(member) = find_invalid_slot(view.members.iter().map(|(_, member)| member)) {
         let (node, roles, slot) = (member.id, member.roles, member.election_slot);
         return Some(format!(
-            "node {node} with the roles {roles} has the election slot {slot:?}"
+            "node {node} with roles {roles} has invalid election slot {slot:?}"
         ));
     }
     for (node, _) in core.tombstones.iter() {
         if view.members.contains(node) {
-            return Some(format!("node {node} was removed and is a member"));
+            return Some(format!("node {node} has a tombstone but is still a member"));
         }
     }
     None
 }
 
-/// What nodes hold goes with them.
-fn broken_holdings(view: &ViewTables, core: &CoreRows) -> Option<String> {
+/// Routes and claims must belong to a live incarnation, wills that are not yet due to an owned
+/// client, and cached requests to a member.
+fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let is_live = |node: NodeId, incarnation: Incarnation| {
         let member = view.members.get(&node);
         member.is_some_and(|member| member.is_up() && member.incarnation == incarnation)
     };
     for (key, incarnation) in view.routes.iter() {
-        if !key.node.is_member() {
+        if !key.node.is_real_node() {
             continue;
         }
         if !is_live(key.node, *incarnation) {
             let (node, filter) = (key.node, &key.filter);
             return Some(format!(
-                "the route {filter} belongs to incarnation {incarnation} of node {node}, which is not up"
+                "route {filter} belongs to incarnation {incarnation} of node {node}, which is not up"
             ));
         }
     }
     for (client, owner) in core.owners.iter() {
         if !is_live(owner.node, owner.incarnation) {
-            return Some(format!("{client} is held by {owner:?}, which is not up"));
+            return Some(format!(
+                "client {client} is owned by {owner:?}, which is not up"
+            ));
         }
     }
-    for (client, kept) in core.wills.iter() {
+    for (client, stored_will) in core.wills.iter() {
         let owner = core.owners.get(client);
-        let is_served = owner.is_some_and(|owner| owner.epoch == kept.epoch);
-        if kept.due.is_none() && !is_served {
-            return Some(format!("nobody serves {client}, and its will is not due"));
+        let is_owned = owner.is_some_and(|owner| owner.epoch == stored_will.epoch);
+        if stored_will.due.is_none() && !is_owned {
+            return Some(format!(
+                "client {client} has no owner, but its will is not due"
+            ));
         }
     }
     for (node, _) in core.requests.iter() {
         if !view.members.contains(node) {
             return Some(format!(
-                "node {node} is no member and has an applied request"
+                "node {node} has an applied request but is not a member"
             ));
         }
     }
     None
 }
 
-fn broken_sessions(view: &ViewTables, core: &CoreRows) -> Option<String> {
+fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     for (client, session) in core.sessions.iter() {
-        if session.ends.is_none() && !core.owners.contains(client) {
+        if session.expires.is_none() && !core.owners.contains(client) {
             return Some(format!(
-                "nobody serves {client}, and its session does not end"
+                "client {client} has no owner, but its session has no expiry time"
             ));
         }
     }
     for ((client, filter), _) in core.subscriptions.iter() {
         if !core.sessions.contains(client) {
             return Some(format!(
-                "{client} has subscribed to {filter}, and has no session"
+                "client {client} is subscribed to {filter} but has no session"
             ));
         }
     }
-    let expected = session_index::routes_of(core);
+    let ref_counts = session_index::count_route_refs(core);
     let routes = view.routes.iter().map(|(key, _)| (key.node, &key.filter));
-    let kept = routes.filter(|(holder, _)| !holder.is_member());
-    let wanted = expected.keys().map(|(holder, filter)| (*holder, filter));
-    (!kept.eq(wanted)).then(|| "the log is to keep other messages than sessions want".to_owned())
+    let actual_routes = routes.filter(|(holder, _)| !holder.is_real_node());
+    let expected_routes = ref_counts.keys().map(|(holder, filter)| (*holder, filter));
+    (!actual_routes.eq(expected_routes))
+        .then(|| "the message log's routes do not match the subscriptions".to_owned())
 }
 
-fn broken_tokens(view: &ViewTables, core: &CoreRows) -> Option<String> {
+fn token_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let count = core.tokens.len();
     if count > MAX_TOKENS {
-        return Some(format!("there are {count} tokens"));
+        return Some(format!("too many tokens: {count}"));
     }
     for (id, token) in core.tokens.iter() {
-        let Some(user) = token.used_by else {
+        let Some(used_by) = token.used_by else {
             continue;
         };
         if token.role != TokenRole::Core {
-            return Some(format!("token {id} is no core's and has the user {user}"));
+            return Some(format!(
+                "token {id} is not a core token but was used by node {used_by}"
+            ));
         }
-        if !view.members.contains(&user) && !core.tombstones.contains(&user) {
-            return Some(format!("token {id} admitted node {user}, which never was"));
+        if !view.members.contains(&used_by) && !core.tombstones.contains(&used_by) {
+            return Some(format!(
+                "token {id} was used by node {used_by}, which was never a member"
+            ));
         }
     }
     None
 }
 
-fn broken_authorities(core: &CoreRows) -> Option<String> {
+fn authority_violation(core: &CoreRows) -> Option<String> {
     let serials: Vec<u32> = core.authorities.iter().map(|(serial, _)| *serial).collect();
-    let follow = |pair: &[u32]| pair[0].checked_add(1) == Some(pair[1]);
-    let sound = serials.len() <= MAX_AUTHORITIES
+    let are_consecutive = |pair: &[u32]| pair[0].checked_add(1) == Some(pair[1]);
+    let is_valid = serials.len() <= MAX_AUTHORITIES
         && serials.first() != Some(&0)
-        && serials.windows(2).all(follow);
-    (!sound).then(|| format!("the certificate authorities have the serials {serials:?}"))
+        && serials.windows(2).all(are_consecutive);
+    (!is_valid).then(|| format!("invalid certificate authority serials: {serials:?}"))
 }
 
-fn broken_events(progress: &Progress, core: &CoreRows) -> Option<String> {
+fn event_violation(progress: &Progress, core: &CoreRows) -> Option<String> {
     let count = core.events.len();
     if count > MAX_EVENTS {
-        return Some(format!("there are {count} events"));
+        return Some(format!("too many events: {count}"));
     }
     let (last, _) = core.events.last()?;
-    (last.0 > progress.revision).then(|| format!("the last event is of revision {}", last.0))
+    (last.0 > progress.revision)
+        .then(|| format!("the last event has the future revision {}", last.0))
 }

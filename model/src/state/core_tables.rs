@@ -1,5 +1,6 @@
-//! What only cores hold: owners of clients, removed nodes, applied requests,
-//! join tokens, certificate authorities, the membership log, wills, sessions.
+//! The part of the cluster state that only cores (the Raft members) hold: client owners, tombstones
+//! of removed nodes, applied requests, join tokens, certificate authorities, the event history,
+//! wills and persistent sessions.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -17,21 +18,23 @@ use crate::state::schema::{
 use crate::state::session_index::SessionIndex;
 use crate::state::table::Table;
 
-/// Follows the tags of all tables.
+/// Digest tag of the voter set; distinct from the tags of all tables.
 const VOTERS_TAG: u8 = 12;
 
+/// The core-only rows together with the indexes derived from them.
 #[derive(Debug)]
 pub(super) struct CoreTables {
     pub(super) rows: CoreRows,
-    /// The owners table by node; derived.
-    clients_of: BTreeSet<(NodeId, ClientId)>,
-    /// Of the wills table, too.
+    /// Index of the owners table by node.
+    clients_by_node: BTreeSet<(NodeId, ClientId)>,
+    /// The total size of all wills.
     will_bytes: usize,
+    /// The wills that have a due time, earliest first.
     due_wills: BTreeSet<(Timestamp, ClientId)>,
     pub(super) sessions: SessionIndex,
 }
 
-/// The part of the tables that is data; the rest is derived from it.
+/// The replicated rows, as stored in snapshots and covered by the digest.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CoreRows {
     pub(super) owners: Table<Owners>,
@@ -42,9 +45,9 @@ pub(super) struct CoreRows {
     pub(super) events: Table<Events>,
     pub(super) wills: Table<Wills>,
     pub(super) sessions: Table<Sessions>,
-    /// Of those sessions.
+    /// The subscriptions of the persistent sessions.
     pub(super) subscriptions: Table<Subscriptions>,
-    /// Of the latest membership entry, by which the next one is a change or not.
+    /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
 }
 
@@ -81,14 +84,15 @@ impl CoreRows {
 impl CoreTables {
     pub(super) fn from_rows(rows: CoreRows) -> Self {
         let owners = rows.owners.iter();
-        let clients_of = owners.map(|(client, owner)| (owner.node, client.clone()));
-        let weight = |(client, kept): (&ClientId, &StoredWill)| kept.weight(client);
-        let due = |(client, kept): (&ClientId, &StoredWill)| Some((kept.due?, client.clone()));
+        let clients_by_node = owners.map(|(client, owner)| (owner.node, client.clone()));
+        let will_size = |(client, stored): (&ClientId, &StoredWill)| stored.size(client);
+        let due_entry =
+            |(client, stored): (&ClientId, &StoredWill)| Some((stored.due?, client.clone()));
         Self {
-            clients_of: clients_of.collect(),
-            will_bytes: rows.wills.iter().map(weight).sum(),
-            due_wills: rows.wills.iter().filter_map(due).collect(),
-            sessions: SessionIndex::of(&rows),
+            clients_by_node: clients_by_node.collect(),
+            will_bytes: rows.wills.iter().map(will_size).sum(),
+            due_wills: rows.wills.iter().filter_map(due_entry).collect(),
+            sessions: SessionIndex::from_rows(&rows),
             rows,
         }
     }
@@ -106,16 +110,18 @@ impl CoreTables {
     }
 
     pub(super) fn set_owner(&mut self, client: &ClientId, owner: Owner) {
-        let (client, node) = (self.own_id(client), owner.node);
-        if let Some(before) = self.rows.owners.insert(client.clone(), owner) {
-            self.clients_of.remove(&(before.node, client.clone()));
+        let (client, node) = (self.intern_client_id(client), owner.node);
+        if let Some(previous) = self.rows.owners.insert(client.clone(), owner) {
+            self.clients_by_node
+                .remove(&(previous.node, client.clone()));
         }
-        self.clients_of.insert((node, client));
+        self.clients_by_node.insert((node, client));
     }
 
     pub(super) fn release(&mut self, client: &ClientId) {
-        if let Some(before) = self.rows.owners.remove(client) {
-            self.clients_of.remove(&(before.node, client.clone()));
+        if let Some(previous) = self.rows.owners.remove(client) {
+            self.clients_by_node
+                .remove(&(previous.node, client.clone()));
         }
     }
 
@@ -123,71 +129,71 @@ impl CoreTables {
         self.rows.wills.get(client)
     }
 
-    pub(super) fn set_will(&mut self, client: &ClientId, kept: StoredWill) {
+    pub(super) fn set_will(&mut self, client: &ClientId, stored: StoredWill) {
         self.remove_will(client);
-        self.will_bytes += kept.weight(client);
-        if let Some(due) = kept.due {
+        self.will_bytes += stored.size(client);
+        if let Some(due) = stored.due {
             self.due_wills.insert((due, client.clone()));
         }
-        self.rows.wills.insert(client.clone(), kept);
+        self.rows.wills.insert(client.clone(), stored);
     }
 
     pub(super) fn remove_will(&mut self, client: &ClientId) -> Option<StoredWill> {
-        let kept = self.rows.wills.remove(client)?;
-        self.will_bytes -= kept.weight(client);
-        if let Some(due) = kept.due {
+        let stored = self.rows.wills.remove(client)?;
+        self.will_bytes -= stored.size(client);
+        if let Some(due) = stored.due {
             self.due_wills.remove(&(due, client.clone()));
         }
-        Some(kept)
+        Some(stored)
     }
 
     pub(super) fn will_bytes(&self) -> usize {
         self.will_bytes
     }
 
-    /// The one that has been due for the longest time.
-    pub(super) fn will_due_by(&self, time: Timestamp) -> Option<(ClientId, StoredWill)> {
+    /// The will that has been due the longest at `time`, if any.
+    pub(super) fn oldest_due_will(&self, time: Timestamp) -> Option<(ClientId, StoredWill)> {
         let (_, client) = self.due_wills.first().filter(|(due, _)| *due <= time)?;
         Some((client.clone(), self.will(client)?.clone()))
     }
 
-    /// A life of the node has ended: nobody serves its clients any more, and for those that
-    /// do not come back in time others have to publish their wills.
-    pub(super) fn release_all_of(&mut self, node: NodeId, time: Timestamp) {
+    /// Calls `orphan_client` for every client of `node`, whose incarnation has ended.
+    pub(super) fn orphan_clients_of(&mut self, node: NodeId, time: Timestamp) {
         let clients: Vec<ClientId> = self
-            .clients_of
-            .range((node, ClientId::least())..)
-            .take_while(|(holder, _)| *holder == node)
+            .clients_by_node
+            .range((node, ClientId::min_value())..)
+            .take_while(|(owner_node, _)| *owner_node == node)
             .map(|(_, client)| client.clone())
             .collect();
         for client in &clients {
-            self.free(client, time);
+            self.orphan_client(client, time);
         }
     }
 
-    /// The same for one client.
-    pub(super) fn free(&mut self, client: &ClientId, time: Timestamp) {
+    /// Releases a client that its owner no longer serves, and starts its will delay and session
+    /// expiry at `time`.
+    pub(super) fn orphan_client(&mut self, client: &ClientId, time: Timestamp) {
         self.release(client);
-        if let Some(kept) = self.will(client).cloned()
-            && kept.due.is_none()
+        if let Some(stored) = self.will(client).cloned()
+            && stored.due.is_none()
         {
-            let delay_ms = u64::from(kept.will.delay_s) * 1_000;
+            let delay_ms = u64::from(stored.will.delay_s) * 1_000;
             let due = Some(time.plus_millis(delay_ms));
-            self.set_will(client, StoredWill { due, ..kept });
+            self.set_will(client, StoredWill { due, ..stored });
         }
-        self.change_session(client, |session| {
-            if session.ends.is_none() {
-                session.lose_sight(time);
-                session.end_after(time);
+        self.update_session(client, |session| {
+            if session.expires.is_none() {
+                session.mark_owner_lost(time);
+                session.start_expiry(time);
             }
         });
     }
 
-    /// Adds to the membership log, which forgets its oldest event when it is full.
-    pub(super) fn record(&mut self, revision: Revision, event: Event) {
+    /// Appends to the event history, dropping the oldest event if it is full.
+    pub(super) fn record_event(&mut self, revision: Revision, event: Event) {
         let events = &mut self.rows.events;
         let index = match events.last() {
-            Some(((last, index), _)) if *last == revision => index + 1,
+            Some(((last_revision, index), _)) if *last_revision == revision => index + 1,
             _ => 0,
         };
         events.insert((revision, index), event);
@@ -204,16 +210,18 @@ impl CoreTables {
         assert_eq!(self.will_bytes, derived.will_bytes);
         assert_eq!(self.due_wills, derived.due_wills);
         assert_eq!(self.sessions, derived.sessions);
-        assert_eq!(self.rows.owners.len(), self.clients_of.len());
+        assert_eq!(self.rows.owners.len(), self.clients_by_node.len());
         for (client, owner) in self.rows.owners.iter() {
-            assert!(self.clients_of.contains(&(owner.node, client.clone())));
+            assert!(self.clients_by_node.contains(&(owner.node, client.clone())));
         }
     }
 }
 
 fn voters_digest(voters: &BTreeSet<NodeId>) -> Digest {
     let mut hasher = RowHasher::new(VOTERS_TAG);
-    hasher.number(voters.len() as u64);
-    voters.iter().for_each(|voter| hasher.number(voter.get()));
+    hasher.write_u64(voters.len() as u64);
+    voters
+        .iter()
+        .for_each(|voter| hasher.write_u64(voter.get()));
     hasher.finish()
 }

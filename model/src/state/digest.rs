@@ -1,4 +1,5 @@
-//! Hashes of rows, and of sets of rows whatever order they were written in.
+//! Hashing for comparing replicas: row hashes, order-independent digests of sets of rows, and the
+//! hash chain over Raft entries.
 
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128_with_seed};
 
@@ -7,99 +8,100 @@ use crate::ids::{Digest, Revision};
 impl Digest {
     pub const EMPTY: Self = Self::new(0);
 
-    /// The digest of a set with one more element: addition commutes, so the
-    /// order of insertion leaves no trace.
+    /// Adds a row hash to the digest of a set. Addition commutes, so the result does not depend on
+    /// insertion order.
     #[must_use]
     pub const fn with(self, row: Self) -> Self {
         Self::new(self.get().wrapping_add(row.get()))
     }
 
+    /// Removes a row hash from the digest of a set.
     #[must_use]
     pub const fn without(self, row: Self) -> Self {
         Self::new(self.get().wrapping_sub(row.get()))
     }
 
-    /// The next link of the chain over all entries of the log.
+    /// Extends the hash chain over the Raft log by one entry.
     #[must_use]
     pub fn chained(self, revision: Revision, entry: &[u8]) -> Self {
         let mut hasher = RowHasher::new(0);
-        hasher.number(self.get() as u64);
-        hasher.number((self.get() >> 64) as u64);
-        hasher.number(revision.get());
-        hasher.bytes(entry);
+        hasher.write_u64(self.get() as u64);
+        hasher.write_u64((self.get() >> 64) as u64);
+        hasher.write_u64(revision.get());
+        hasher.write_bytes(entry);
         hasher.finish()
     }
 }
 
-/// Hashes the fields of one row. Every variable part is preceded by its length,
-/// so that no two rows run together to the same bytes.
+/// Hashes the fields of one row. Variable-length fields are length-prefixed, so different rows
+/// never produce the same input bytes.
 #[derive(Debug)]
 pub(crate) struct RowHasher {
-    short: [u8; 128],
-    used: usize,
-    /// Rows rarely outgrow `short`; the streaming state is dear to set up.
-    long: Option<Box<LongHasher>>,
+    buffer: [u8; 128],
+    buffered: usize,
+    /// Created only when a row outgrows `buffer`, because the streaming state is costly to set up.
+    streaming: Option<Box<StreamingHasher>>,
 }
 
-struct LongHasher(Xxh3Default);
+struct StreamingHasher(Xxh3Default);
 
-impl std::fmt::Debug for LongHasher {
+impl std::fmt::Debug for StreamingHasher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("LongHasher")
+        f.write_str("StreamingHasher")
     }
 }
 
 impl RowHasher {
     pub(crate) fn new(tag: u8) -> Self {
-        let mut short = [0; 128];
-        short[0] = tag;
+        let mut buffer = [0; 128];
+        buffer[0] = tag;
         Self {
-            short,
-            used: 1,
-            long: None,
+            buffer,
+            buffered: 1,
+            streaming: None,
         }
     }
 
-    pub(crate) fn number(&mut self, value: u64) {
-        self.write(&value.to_le_bytes());
+    pub(crate) fn write_u64(&mut self, value: u64) {
+        self.write_raw(&value.to_le_bytes());
     }
 
-    pub(crate) fn bytes(&mut self, value: &[u8]) {
-        self.number(value.len() as u64);
-        self.write(value);
+    pub(crate) fn write_bytes(&mut self, value: &[u8]) {
+        self.write_u64(value.len() as u64);
+        self.write_raw(value);
     }
 
-    pub(crate) fn text(&mut self, value: &str) {
-        self.bytes(value.as_bytes());
+    pub(crate) fn write_str(&mut self, value: &str) {
+        self.write_bytes(value.as_bytes());
     }
 
-    pub(crate) fn optional(&mut self, value: Option<u64>) {
-        self.number(u64::from(value.is_some()));
-        self.number(value.unwrap_or(0));
+    pub(crate) fn write_option(&mut self, value: Option<u64>) {
+        self.write_u64(u64::from(value.is_some()));
+        self.write_u64(value.unwrap_or(0));
     }
 
     pub(crate) fn finish(self) -> Digest {
-        Digest::new(match self.long {
-            None => xxh3_128_with_seed(&self.short[..self.used], 0),
-            Some(long) => long.0.digest128(),
+        Digest::new(match self.streaming {
+            None => xxh3_128_with_seed(&self.buffer[..self.buffered], 0),
+            Some(streaming) => streaming.0.digest128(),
         })
     }
 
-    fn write(&mut self, bytes: &[u8]) {
-        if let Some(long) = &mut self.long {
-            long.0.update(bytes);
+    fn write_raw(&mut self, bytes: &[u8]) {
+        if let Some(streaming) = &mut self.streaming {
+            streaming.0.update(bytes);
             return;
         }
-        let end = self.used + bytes.len();
-        if let Some(free) = self.short.get_mut(self.used..end) {
-            free.copy_from_slice(bytes);
-            self.used = end;
+        let end = self.buffered + bytes.len();
+        if let Some(spare) = self.buffer.get_mut(self.buffered..end) {
+            spare.copy_from_slice(bytes);
+            self.buffered = end;
             return;
         }
-        let mut long = Xxh3Default::new();
-        long.update(&self.short[..self.used]);
-        long.update(bytes);
-        self.long = Some(Box::new(LongHasher(long)));
+        let mut streaming = Xxh3Default::new();
+        streaming.update(&self.buffer[..self.buffered]);
+        streaming.update(bytes);
+        self.streaming = Some(Box::new(StreamingHasher(streaming)));
     }
 }
 
@@ -107,41 +109,41 @@ impl RowHasher {
 mod tests {
     use super::*;
 
-    fn row(parts: &[&str]) -> Digest {
+    fn hash_row(fields: &[&str]) -> Digest {
         let mut hasher = RowHasher::new(1);
-        parts.iter().for_each(|part| hasher.text(part));
+        fields.iter().for_each(|field| hasher.write_str(field));
         hasher.finish()
     }
 
     #[test]
-    fn field_borders_count() {
-        assert_ne!(row(&["ab", "c"]), row(&["a", "bc"]));
-        assert_ne!(row(&["ab"]), row(&["ab", ""]));
+    fn field_boundaries_affect_hash() {
+        assert_ne!(hash_row(&["ab", "c"]), hash_row(&["a", "bc"]));
+        assert_ne!(hash_row(&["ab"]), hash_row(&["ab", ""]));
     }
 
     #[test]
-    fn long_rows_hash_like_short_ones_of_the_same_bytes() {
+    fn hash_is_independent_of_write_sizes() {
         let long = "x".repeat(100);
-        let mut whole = RowHasher::new(1);
-        whole.number(100);
-        whole.write(long.as_bytes());
-        assert_eq!(whole.finish(), row(&[&long]));
-        assert_ne!(row(&[&long, "a"]), row(&[&long, "b"]));
-        // The border between the two ways of hashing must not show.
+        let mut single_write = RowHasher::new(1);
+        single_write.write_u64(100);
+        single_write.write_raw(long.as_bytes());
+        assert_eq!(single_write.finish(), hash_row(&[&long]));
+        assert_ne!(hash_row(&[&long, "a"]), hash_row(&[&long, "b"]));
+        // Cover the lengths around the switch from buffered to streaming hashing.
         for len in 100..140 {
             let text = "y".repeat(len);
-            let mut pieces = RowHasher::new(1);
-            pieces.number(len as u64);
+            let mut bytewise = RowHasher::new(1);
+            bytewise.write_u64(len as u64);
             for byte in text.bytes() {
-                pieces.write(&[byte]);
+                bytewise.write_raw(&[byte]);
             }
-            assert_eq!(pieces.finish(), row(&[&text]), "{len}");
+            assert_eq!(bytewise.finish(), hash_row(&[&text]), "{len}");
         }
     }
 
     #[test]
-    fn a_set_forgets_the_order() {
-        let (a, b) = (row(&["a"]), row(&["b"]));
+    fn set_digest_is_order_independent() {
+        let (a, b) = (hash_row(&["a"]), hash_row(&["b"]));
         assert_eq!(Digest::EMPTY.with(a).with(b), Digest::EMPTY.with(b).with(a));
         assert_eq!(
             Digest::EMPTY.with(a).with(b).without(a),

@@ -1,15 +1,22 @@
-//! The replicated state machine: every core folds the same entries into the
-//! same state.
+//! The replicated state machine of the cluster: members, routes, client owners, sessions, retained
+//! messages and credentials. Every core (Raft member) applies the same entries and reaches the same
+//! state. The `view` is the subset that is streamed to replicants, the nodes outside Raft.
 //!
 //! ```text
-//! Batch -> apply: admit the request -> execute each command -> Change -> fold -> view
+//! Batch -> apply: admit the request -> execute each command -> Change -> view
 //!                  |                     |
 //!                  v                     v
 //!               rejection             reply, and rows of the core-only tables
 //! ```
 //!
-//! `apply` is total, synchronous and deterministic. Time is data: the leader
-//! wrote it into the batch.
+//! `apply` is total, synchronous and deterministic. It reads no clock: the leader writes the time
+//! into each batch.
+//!
+//! - Input: `command`, `command_size`. Output: `reply`, `change`, `notice`.
+//! - `apply`: the command handlers.
+//! - `view`, `core_tables`: the data, built on `table`, `schema` and `digest`.
+//! - `session_index`, `session_scan`: derived data and queries for persistent sessions.
+//! - `snapshot`, `consistency`: snapshots, and the invariants checked on restore.
 
 pub(crate) mod apply;
 pub mod change;
@@ -55,37 +62,39 @@ use crate::state::reply::{Applied, Replies, RequestOutcome, RequestRejection};
 use crate::state::schema::AppliedRequest;
 use crate::state::view::ClusterView;
 
-/// How long a retained message is kept after it has expired.
-pub const EXPIRED_KEPT_MS: u64 = 60_000;
-/// How many of them one entry removes.
-const MAX_EXPIRED_REMOVED: usize = 1_000;
-/// What their topics may take: followers of the cluster have to be told of them.
-const MAX_EXPIRED_BYTES: usize = 1024 * 1024;
+/// How long an expired retained message stays in the state before it is removed.
+pub const RETAINED_EXPIRY_GRACE_MS: u64 = 60_000;
+/// The maximum number of expired retained messages that one entry removes.
+const MAX_EXPIRED_PER_ENTRY: usize = 1_000;
+/// The same limit in topic bytes, since each removal is streamed to the replicants.
+const MAX_EXPIRED_BYTES_PER_ENTRY: usize = 1024 * 1024;
 
+/// The complete cluster state, as held by a core.
 #[derive(Debug)]
 pub struct ClusterState {
     progress: Progress,
     view: ClusterView,
     core: CoreTables,
-    /// Kept sessions that have begun in the entry that is being applied.
-    sessions_begun: u64,
+    /// Persistent sessions created by the current entry so far; used to derive unique session IDs.
+    sessions_created: u64,
     hash_seed: u64,
-    planted: ActiveMutant,
+    /// The deliberate bug, if any, injected to verify that the tests detect it.
+    mutant: ActiveMutant,
 }
 
-/// How far the log was applied.
+/// How far the Raft log has been applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Progress {
     revision: Revision,
-    /// Hash over all entries up to `revision`.
-    chain: Digest,
-    /// The latest time that any entry carried. Leaders' clocks differ; the
-    /// state's time never goes back.
+    /// Hash chained over all entries up to `revision`.
+    chain_hash: Digest,
+    /// The latest time carried by any entry. It never goes back, even though leaders' clocks
+    /// differ.
     time: Timestamp,
 }
 
 impl ClusterState {
-    /// An empty state. The seed goes to the hash index and never shows.
+    /// Creates an empty state. `hash_seed` seeds the topic index and does not affect results.
     pub fn new(hash_seed: u64) -> Self {
         Self::from_parts(
             Progress::default(),
@@ -100,51 +109,49 @@ impl ClusterState {
             progress,
             view,
             core,
-            sessions_begun: 0,
+            sessions_created: 0,
             hash_seed,
-            planted: ActiveMutant::NOTHING,
+            mutant: ActiveMutant::NONE,
         }
     }
 
-    /// From now on its view is asked for messages of this node, whose own routes are no
-    /// targets of them.
-    pub fn set_own(&mut self, node: NodeId) {
-        self.view.set_own(node);
+    /// Excludes the routes of `node`, the local node, from the view's topic lookups.
+    pub fn set_local_node(&mut self, node: NodeId) {
+        self.view.set_local_node(node);
     }
 
-    /// Nobody publishes by way of its view.
-    pub fn leave_out_log(&mut self) {
-        self.view.leave_out_log();
+    /// Excludes the message log's routes from topic lookups, for a node that serves no clients.
+    pub fn exclude_log_routes(&mut self) {
+        self.view.exclude_log_routes();
     }
 
-    /// The seed that the state was made with, for a state that replaces it.
+    /// The seed that this state was created with, for reuse when restoring a snapshot.
     pub fn hash_seed(&self) -> u64 {
         self.hash_seed
     }
 
     #[must_use]
-    pub fn with_planted(mut self, planted: ActiveMutant) -> Self {
-        self.planted = planted;
+    pub fn with_mutant(mut self, mutant: ActiveMutant) -> Self {
+        self.mutant = mutant;
         self
     }
 
-    pub fn planted(&self) -> ActiveMutant {
-        self.planted
+    pub fn mutant(&self) -> ActiveMutant {
+        self.mutant
     }
 
-    /// Applies the entry at `revision`. `entry` is its encoded form, which
-    /// enters the chain hash.
+    /// Applies the entry at `revision`. `entry` is its encoded form, which feeds the chain hash.
     pub fn apply(&mut self, revision: Revision, batch: &Batch, entry: &[u8]) -> Applied {
         self.advance(revision, entry);
         self.progress.time = self.progress.time.max(batch.time);
-        self.sessions_begun = 0;
+        self.sessions_created = 0;
         let mut applied = Applied {
             revision,
             outcomes: Vec::with_capacity(batch.requests.len()),
             changes: Vec::new(),
             notices: Vec::new(),
         };
-        self.remove_expired(&mut applied.changes);
+        self.remove_expired_retained(&mut applied.changes);
         for request in &batch.requests {
             let outcome = self.apply_request(request, &mut applied);
             applied.outcomes.push(outcome);
@@ -152,61 +159,63 @@ impl ClusterState {
         applied
     }
 
-    /// Retained messages that have expired, so that they take no room from others. Not
-    /// all at once, and not at once: to a node whose clock is behind the leader's they are
-    /// still good.
-    fn remove_expired(&mut self, changes: &mut Vec<Change>) {
-        let moment = self.progress.time.minus_millis(EXPIRED_KEPT_MS);
-        let expired = self.view.retained_expired_before(moment);
+    /// Removes a bounded number of expired retained messages to free their quota. Removal waits for
+    /// a grace period, because a node whose clock is behind the leader's still considers them
+    /// valid.
+    fn remove_expired_retained(&mut self, changes: &mut Vec<Change>) {
+        let cutoff = self.progress.time.minus_millis(RETAINED_EXPIRY_GRACE_MS);
+        let expired = self.view.retained_expired_before(cutoff);
         let mut bytes = 0;
-        let expired = expired.take(MAX_EXPIRED_REMOVED).take_while(|topic| {
-            let is_enough = bytes >= MAX_EXPIRED_BYTES;
+        let expired = expired.take(MAX_EXPIRED_PER_ENTRY).take_while(|topic| {
+            let limit_reached = bytes >= MAX_EXPIRED_BYTES_PER_ENTRY;
             bytes += topic.as_str().len();
-            !is_enough
+            !limit_reached
         });
         let expired: Vec<_> = expired.cloned().collect();
         for topic in expired {
             let change = Change::RetainedCleared { topic };
-            self.view.fold(&change);
+            self.view.apply_change(&change);
             changes.push(change);
         }
     }
 
-    /// Passes over an entry that holds no batch.
+    /// Advances past an entry that contains no batch.
     pub fn skip(&mut self, revision: Revision) {
         self.advance(revision, &[]);
     }
 
-    /// Passes over an entry that holds a membership of the Raft group, and logs
-    /// it if other nodes vote from now on. The group's first membership is entry
-    /// 0, which every state begins at.
-    pub fn note_voters(&mut self, revision: Revision, voters: BTreeSet<NodeId>) {
+    /// Advances past a Raft membership entry and records an event if the voters changed. The
+    /// initial membership is entry 0, the revision at which every state starts.
+    pub fn apply_voters(&mut self, revision: Revision, voters: BTreeSet<NodeId>) {
         if revision > Revision::default() {
             self.advance(revision, &[]);
         }
-        assert_eq!(self.progress.revision, revision, "entry 0 comes first");
-        // The log begins when the cluster is formed.
+        assert_eq!(
+            self.progress.revision, revision,
+            "entry 0 must be applied first"
+        );
+        // Events are recorded only once the cluster is formed.
         if self.core.rows.voters != voters && self.view.cluster().is_some() {
             let voters = voters.iter().copied().collect();
             let event = Event {
                 time: self.progress.time,
-                by: None,
-                what: EventKind::VotersChanged { voters },
+                requested_by: None,
+                kind: EventKind::VotersChanged { voters },
             };
-            self.core.record(revision, event);
+            self.core.record_event(revision, event);
         }
         self.core.rows.voters = voters;
     }
 
     fn advance(&mut self, revision: Revision, entry: &[u8]) {
-        let before = self.progress.revision;
+        let previous = self.progress.revision;
         assert!(
-            revision > before,
-            "entry {revision} cannot follow entry {before}"
+            revision > previous,
+            "entry {revision} cannot follow entry {previous}"
         );
         self.progress.revision = revision;
         self.view.advance(revision);
-        self.progress.chain = self.progress.chain.chained(revision, entry);
+        self.progress.chain_hash = self.progress.chain_hash.chained(revision, entry);
     }
 
     fn apply_request(&mut self, request: &Request, applied: &mut Applied) -> RequestOutcome {
@@ -218,9 +227,8 @@ impl ClusterState {
                 limit: MAX_COMMANDS as u64,
             });
         }
-        // A retry is answered as it was the first time, even if the life that
-        // sent it has ended since.
-        if let Some(replies) = self.earlier_replies(request) {
+        // A retry gets its original replies, even if the sender's incarnation has ended since.
+        if let Some(replies) = self.cached_replies(request) {
             return Ok(replies.clone());
         }
         self.admit(request)?;
@@ -233,9 +241,9 @@ impl ClusterState {
             origin,
             revision,
             time: self.progress.time,
-            handed_bytes: 0,
-            sessions_begun: &mut self.sessions_begun,
-            planted: self.planted,
+            claimed_bytes: 0,
+            sessions_created: &mut self.sessions_created,
+            mutant: self.mutant,
             hash_seed: self.hash_seed,
         };
         let replies = Replies {
@@ -246,40 +254,43 @@ impl ClusterState {
                 .map(|command| execution.execute(command))
                 .collect(),
         };
-        self.remember(request, &replies);
+        self.cache_replies(request, &replies);
         Ok(replies)
     }
 
-    /// The answer that a request got when it was first applied.
-    fn earlier_replies(&self, request: &Request) -> Option<&Replies> {
+    /// The replies from the first time the request was applied, if it is a retry.
+    fn cached_replies(&self, request: &Request) -> Option<&Replies> {
         let last = self.last_request(request)?;
         (last.sequence == request.sequence).then_some(&last.replies)
     }
 
     fn check_sequence(&self, request: &Request) -> Result<(), RequestRejection> {
-        let found = request.sequence;
+        let sequence = request.sequence;
         match self.last_request(request) {
-            Some(applied) if found <= applied.sequence => {
+            Some(applied) if sequence <= applied.sequence => {
                 let last = applied.sequence;
-                Err(RequestRejection::StaleSequence { found, last })
+                Err(RequestRejection::StaleSequence {
+                    found: sequence,
+                    last,
+                })
             }
             _ => Ok(()),
         }
     }
 
-    /// The last request of the same life of the same node.
+    /// The last applied request from the same node and incarnation.
     fn last_request(&self, request: &Request) -> Option<&AppliedRequest> {
-        if self.planted.is(Mutant::NoDeduplication) {
+        if self.mutant.is(Mutant::NoDeduplication) {
             return None;
         }
         let last = self.core.rows.requests.get(&request.origin.node)?;
         (last.incarnation == request.origin.incarnation).then_some(last)
     }
 
-    /// Keeps the replies for a retry. Not for a node that just left, since its
-    /// tombstone answers for it, and not for a life that failed to begin: the
-    /// row of the present one must stay.
-    fn remember(&mut self, request: &Request, replies: &Replies) {
+    /// Caches the replies for a retry. Skipped for a node that was just removed, whose tombstone
+    /// rejects retries, and for an incarnation whose `MemberUp` failed, which must not overwrite
+    /// the row of the current incarnation.
+    fn cache_replies(&mut self, request: &Request, replies: &Replies) {
         let Origin { node, incarnation } = request.origin;
         let member = self.view.member(node);
         if member.is_some_and(|member| member.incarnation == incarnation) {
@@ -296,15 +307,15 @@ impl ClusterState {
         self.progress.revision
     }
 
-    pub fn chain(&self) -> Digest {
-        self.progress.chain
+    pub fn chain_hash(&self) -> Digest {
+        self.progress.chain_hash
     }
 
     pub fn time(&self) -> Timestamp {
         self.progress.time
     }
 
-    /// Equal on all cores at one revision.
+    /// A hash of all tables, equal on all cores at the same revision.
     pub fn digest(&self) -> Digest {
         self.view.digest().with(self.core.rows.digest())
     }
@@ -317,7 +328,7 @@ impl ClusterState {
         self.core.owner(client)
     }
 
-    /// All clients that are served, from that one on, in the order of their ids.
+    /// Iterates over the owned clients in ID order, starting at `client`.
     pub fn owners_from(
         &self,
         client: Option<&ClientId>,
@@ -325,21 +336,21 @@ impl ClusterState {
         self.core.owners_from(client)
     }
 
-    /// Whether there are wills that a node has to be told of.
+    /// Whether any will is due at `now` and must be offered to a node for publishing.
     pub fn has_due_wills(&self, now: Timestamp) -> bool {
-        self.core.will_due_by(now).is_some()
+        self.core.oldest_due_will(now).is_some()
     }
 
     pub fn owner_count(&self) -> usize {
         self.core.rows.owners.len()
     }
 
-    /// The nodes that were removed and cannot return.
+    /// The nodes that were removed and cannot rejoin under the same ID.
     pub fn tombstones(&self) -> impl Iterator<Item = NodeId> {
         self.core.rows.tombstones.iter().map(|(node, _)| *node)
     }
 
-    pub fn is_entombed(&self, node: NodeId) -> bool {
+    pub fn has_tombstone(&self, node: NodeId) -> bool {
         self.core.rows.tombstones.contains(&node)
     }
 
@@ -347,25 +358,25 @@ impl ClusterState {
         self.core.rows.tokens.get(&id)
     }
 
-    /// In order of their ids; those that expired stay until another is created.
+    /// The join tokens in ID order. Expired ones remain until the next token is created.
     pub fn tokens(&self) -> impl Iterator<Item = (TokenId, &Token)> {
         self.core.rows.tokens.iter().map(|(id, token)| (*id, token))
     }
 
-    /// By ascending serials: the last one signs, all are trusted.
+    /// The certificate authorities by ascending serial. All are trusted; the last one signs.
     pub fn authorities(&self) -> impl Iterator<Item = (u32, &CertificateAuthority)> {
         let rows = self.core.rows.authorities.iter();
         rows.map(|(serial, authority)| (*serial, authority))
     }
 
-    /// The membership log, oldest first.
+    /// The cluster event history, oldest first.
     pub fn events(&self) -> impl Iterator<Item = (Revision, &Event)> {
         let rows = self.core.rows.events.iter();
         rows.map(|((revision, _), event)| (*revision, event))
     }
 
-    /// A copy of this moment, in constant time.
-    pub fn image(&self) -> StateSnapshot {
+    /// Takes a point-in-time copy of the state in constant time.
+    pub fn snapshot(&self) -> StateSnapshot {
         StateSnapshot::new(
             self.progress,
             self.view.tables.clone(),
@@ -373,16 +384,17 @@ impl ClusterState {
         )
     }
 
-    /// The same of the view alone, for a replicant to begin with.
-    pub fn view_image(&self) -> StateSnapshot {
-        StateSnapshot::of_view(self.progress, self.view.tables.clone())
+    /// Takes a point-in-time copy of the view alone, to initialise a replicant.
+    pub fn view_snapshot(&self) -> StateSnapshot {
+        StateSnapshot::view_only(self.progress, self.view.tables.clone())
     }
 
-    /// Asserts the whole invariant of the state. Walks all of it.
+    /// Asserts all invariants of the state. Visits every row.
     pub fn validate(&self) {
         self.view.validate();
         self.core.validate();
-        let broken = consistency::broken_rule(&self.progress, &self.view.tables, &self.core.rows);
-        assert_eq!(broken, None);
+        let violation =
+            consistency::find_violation(&self.progress, &self.view.tables, &self.core.rows);
+        assert_eq!(violation, None);
     }
 }

@@ -1,5 +1,5 @@
-//! What one node alone has to know of an entry. Everybody else is told nothing of it, so
-//! it is no [`Change`](crate::state::change::Change).
+//! Notifications that applying a Raft entry produces for a single node, unlike a
+//! [`Change`](crate::state::change::Change), which goes to all nodes.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -10,37 +10,38 @@ use crate::session::will::Will;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Notice {
-    /// Another node serves the client from now on, under that epoch: whatever this one has
-    /// of it is over.
-    Taken { client: ClientId, epoch: Epoch },
-    /// The will is due, and nobody publishes it yet.
+    /// Another node now owns the client under `epoch`. The recipient must drop its connection and
+    /// session.
+    TakenOver { client: ClientId, epoch: Epoch },
+    /// The will is due and no node has taken it for publishing yet.
     WillDue {
         client: ClientId,
         #[rkyv(with = AsBox)]
         will: Will,
         epoch: Epoch,
     },
-    /// The client that this node serves under that epoch has to go.
+    /// The recipient must disconnect the client that it owns under `epoch`.
     Kicked { client: ClientId, epoch: Epoch },
-    /// It has come to another node, which waits until this one has left its session.
-    Wanted { client: ClientId, epoch: Epoch },
-    /// Its session has been left, and this node waits for that.
-    Left { client: ClientId },
+    /// The client has connected to another node, which waits for the recipient to hand over the
+    /// persistent session.
+    HandoverRequested { client: ClientId, epoch: Epoch },
+    /// The previous owner has handed over the session that the recipient is waiting for.
+    HandoverComplete { client: ClientId },
 }
 
-/// What a notice takes besides its texts, about.
-const NOTICE_BYTES: usize = 64;
+/// Approximate size of a notice, excluding its variable-length fields.
+const NOTICE_OVERHEAD_BYTES: usize = 64;
 
 impl Notice {
-    /// About as much as it takes in memory, and on the way.
-    pub fn weight(&self) -> usize {
-        let (client, will) = match self {
-            Self::Taken { client, .. }
+    /// Approximate size in memory and on the wire, in bytes.
+    pub fn size_bytes(&self) -> usize {
+        let (client, will_bytes) = match self {
+            Self::TakenOver { client, .. }
             | Self::Kicked { client, .. }
-            | Self::Wanted { client, .. }
-            | Self::Left { client } => (client, 0),
+            | Self::HandoverRequested { client, .. }
+            | Self::HandoverComplete { client } => (client, 0),
             Self::WillDue { client, will, .. } => (client, will.bytes()),
         };
-        NOTICE_BYTES + client.as_str().len() + will
+        NOTICE_OVERHEAD_BYTES + client.as_str().len() + will_bytes
     }
 }

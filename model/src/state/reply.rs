@@ -1,4 +1,5 @@
-//! What `apply` answers: one outcome a request, in it one reply a command.
+//! The results of applying a Raft entry: one outcome per request and, within it, one reply per
+//! command.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -11,48 +12,49 @@ use crate::session::will::Will;
 use crate::state::change::Change;
 use crate::state::notice::Notice;
 
-/// The effect of one entry.
+/// The result of applying one entry to the cluster state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     pub revision: Revision,
-    /// In the order of the batch's requests.
+    /// One outcome per request, in batch order.
     pub outcomes: Vec<RequestOutcome>,
-    /// What replicants must know, in order.
+    /// Changes to the cluster view, in order, to be streamed to other nodes.
     pub changes: Vec<Change>,
-    /// What single nodes must know, in order.
+    /// Notices for individual nodes, in order.
     pub notices: Vec<(NodeId, Notice)>,
 }
 
 pub type RequestOutcome = Result<Replies, RequestRejection>;
 
-/// Replies to a request, kept so that a retry is answered the same.
+/// The replies to a request. They are cached so that a retry gets the same response.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Replies {
-    /// Where the request took effect, which for a retry is an earlier entry.
+    /// The entry in which the request took effect; for a retry, an earlier one.
     pub revision: Revision,
     pub replies: Vec<Reply>,
 }
 
+/// The result of one command.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Reply {
     Done,
+    /// The proposing node now owns the client ID under `epoch`.
     Claimed {
         epoch: Epoch,
     },
     Rejected(Rejection),
-    /// The claim is granted, and the will of the client's last connection is the claimer's to
-    /// publish.
-    Inherited {
+    /// Like `Claimed`, and the new owner must publish the will of the client's previous connection.
+    ClaimedWithPreviousWill {
         epoch: Epoch,
         #[rkyv(with = AsBox)]
         will: Will,
     },
-    /// The claim of a client whose session the cluster keeps is granted.
-    Entered(#[rkyv(with = AsBox)] SessionGrant),
-    /// Another node serves the client, and was told to leave its session. The claimer is told when
-    /// it has.
-    Awaited,
-    /// Messages are kept for the subscription since that entry, or it is as it was then.
+    /// The client ID and its persistent session were claimed.
+    SessionClaimed(#[rkyv(with = AsBox)] SessionGrant),
+    /// Another node owns the client and was asked to hand over the session. The proposing node is
+    /// notified when it has.
+    HandoverPending,
+    /// The subscription is stored and has been in effect since revision `since`.
     Subscribed {
         since: Revision,
     },
@@ -63,71 +65,73 @@ pub enum Reply {
 }
 
 impl Reply {
-    pub fn granted(self) -> Result<Self, Rejection> {
+    pub fn into_result(self) -> Result<Self, Rejection> {
         match self {
             Self::Rejected(rejection) => Err(rejection),
-            granted => Ok(granted),
+            reply => Ok(reply),
         }
     }
 }
 
-/// Why one command changed nothing.
+/// Why a command was rejected. A rejected command changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("the cluster is already formed")]
     AlreadyFormed,
     #[error(
-        "a cluster is formed by 1 to {MAX_CORES} live cores, each with an election slot below \
-         {MAX_CORES} of its own, and by nodes that differ in id and name, none of them leaving"
+        "invalid founders: a cluster needs 1 to {MAX_CORES} live cores with distinct election \
+         slots below {MAX_CORES}; all founders need unique IDs and names, and none may be leaving"
     )]
-    BadFounders,
+    InvalidFounders,
     #[error("{0}")]
     Join(JoinRefusal),
     #[error("{0}")]
     Token(TokenRefusal),
-    #[error("the id {id} belongs to another token; take another")]
-    TokenTaken { id: TokenId },
-    #[error("a token lives for 1 second to 366 days")]
-    TokenLifetime,
+    #[error("token ID {id} is already in use; choose another")]
+    TokenIdInUse { id: TokenId },
+    #[error("token lifetime must be between 1 second and 366 days")]
+    InvalidTokenLifetime,
     #[error(
         "two certificate authorities are trusted already; \
-         remove the old one when every node has a certificate of the new one"
+         remove the old one once every node has a certificate from the new one"
     )]
-    RotationUnderWay,
-    #[error("the next certificate authority has the serial {expected}; look again and retry")]
-    AuthoritySerial { expected: u32 },
-    #[error("it is the newest certificate authority; add its successor first")]
-    NewestAuthority,
-    #[error("node {node} is no member")]
-    NotAMember { node: NodeId },
-    #[error("node {node} is at incarnation {current}")]
-    OtherIncarnation { node: NodeId, current: Incarnation },
-    #[error("it is the last core; removing it would lose the cluster's state")]
-    LastCore,
-    #[error("the claim is held under another epoch")]
-    ClaimLost { current: Option<Epoch> },
-    #[error("{what} exceeds {limit}")]
-    TooLarge { what: CommandLimit, limit: u64 },
+    RotationInProgress,
     #[error(
-        "node {node} may still need the old certificate authority; it has joined, or has not \
-         taken its new certificate"
+        "the next certificate authority must have serial {expected}; reload the list and retry"
     )]
-    AuthorityNeeded { node: NodeId },
-    #[error("there is no such will; somebody else may have published it")]
+    WrongAuthoritySerial { expected: u32 },
+    #[error("cannot remove the newest certificate authority; add its successor first")]
+    NewestAuthority,
+    #[error("node {node} is not a member")]
+    NotAMember { node: NodeId },
+    #[error("incarnation mismatch: node {node} is at incarnation {current}")]
+    IncarnationMismatch { node: NodeId, current: Incarnation },
+    #[error("cannot remove the last core: the cluster state would be lost")]
+    LastCore,
+    #[error("the client ID is claimed under a different epoch")]
+    ClaimLost { current: Option<Epoch> },
+    #[error("{kind} exceeds the limit of {limit}")]
+    TooLarge { kind: CommandLimit, limit: u64 },
+    #[error(
+        "node {node} may still need the old certificate authority: it has just joined or has not \
+         renewed its certificate"
+    )]
+    AuthorityInUse { node: NodeId },
+    #[error("no such will; another node may have published it")]
     NoSuchWill,
-    #[error("no client with that id is known to the cluster")]
+    #[error("no client with that ID is known to the cluster")]
     NoSuchClient,
-    #[error("it comes too late: the node may have been heard of since")]
-    OldJudgement,
-    #[error("what is at byte {at} of the messages is none")]
-    MalformedMessage { at: u64 },
-    #[error("that command is for another log")]
-    OtherLog,
-    #[error("the session of that client is another user's")]
-    OtherUser,
+    #[error("the lease expiry is stale: the node may have renewed its lease since")]
+    StaleLeaseExpiry,
+    #[error("malformed message at byte {position}")]
+    MalformedMessage { position: u64 },
+    #[error("the command was sent to the wrong Raft group")]
+    WrongRaftGroup,
+    #[error("the client's session belongs to another user")]
+    UserMismatch,
 }
 
-/// What a command can have too much of.
+/// The size or count limit that a command exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum CommandLimit {
     MemberAddresses,
@@ -150,33 +154,33 @@ pub enum CommandLimit {
     Sessions,
 }
 
-/// Why a whole request changed nothing.
+/// Why a whole request was rejected without executing any of its commands.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum RequestRejection {
     #[error("the cluster is not formed yet")]
     NotFormed,
-    #[error("node {node} was removed from the cluster and cannot return with that identity")]
-    Entombed { node: NodeId },
-    #[error("node {node} is no member of the cluster")]
+    #[error("node {node} was removed from the cluster and cannot rejoin with the same identity")]
+    Removed { node: NodeId },
+    #[error("node {node} is not a member of the cluster")]
     UnknownNode { node: NodeId },
-    #[error("incarnation {found} of node {node} has ended; the current one is {current}")]
+    #[error("incarnation {found} of node {node} is superseded; the current one is {current}")]
     OldIncarnation {
         node: NodeId,
         found: Incarnation,
         current: Incarnation,
     },
     #[error(
-        "incarnation {incarnation} of node {node} was declared down; a new one must announce itself"
+        "incarnation {incarnation} of node {node} was marked down; rejoin with a new incarnation"
     )]
     Down {
         node: NodeId,
         incarnation: Incarnation,
     },
-    #[error("incarnation {found} of node {node} has not announced itself")]
-    NotAnnounced { node: NodeId, found: Incarnation },
-    #[error("request {found} of that node is older than {last}, the last one that was applied")]
+    #[error("incarnation {found} of node {node} has not registered yet")]
+    NotRegistered { node: NodeId, found: Incarnation },
+    #[error("request {found} is older than the node's last applied request, {last}")]
     StaleSequence { found: Sequence, last: Sequence },
-    #[error("a request of {commands} commands exceeds the {limit} that are allowed")]
+    #[error("a request of {commands} commands exceeds the limit of {limit}")]
     TooManyCommands { commands: u64, limit: u64 },
 }
 
@@ -184,23 +188,23 @@ impl std::fmt::Display for CommandLimit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::MemberAddresses => "the number of a member's addresses",
-            Self::MemberAddress => "a member's address",
-            Self::MemberVersion => "a member's version",
+            Self::MemberAddress => "the length of a member's address",
+            Self::MemberVersion => "the length of a member's version",
             Self::Members => "the number of members",
-            Self::RetainedMessage => "a retained message",
+            Self::RetainedMessage => "the size of a retained message",
             Self::RetainedMessages => "the number of retained messages",
-            Self::RetainedTotal => "all retained messages together",
-            Self::Wills => "all wills together",
-            Self::Routes => "all routes together",
-            Self::Sessions => "all sessions together",
-            Self::SettingKey => "a setting's key",
-            Self::SettingValue => "a setting's value",
+            Self::RetainedTotal => "the total size of retained messages",
+            Self::Wills => "the total size of wills",
+            Self::Routes => "the total size of routes",
+            Self::Sessions => "the total size of sessions",
+            Self::SettingKey => "the length of a setting's key",
+            Self::SettingValue => "the length of a setting's value",
             Self::Settings => "the number of settings",
-            Self::BanText => "a ban's subject or reason",
+            Self::BanText => "the length of a ban's subject or reason",
             Self::Bans => "the number of bans",
             Self::Tokens => "the number of tokens",
-            Self::AuthorityCertificate => "an authority's certificate",
-            Self::AuthorityKey => "an authority's key",
+            Self::AuthorityCertificate => "the size of a CA certificate",
+            Self::AuthorityKey => "the size of a CA key",
         })
     }
 }

@@ -1,4 +1,7 @@
-//! The tables of the cluster state, each with the fields that its digest covers.
+//! The [`Schema`] of each replicated table: its key and value types, how a row is hashed into the
+//! table's digest, and its approximate size in a snapshot.
+//!
+//! Replicas compare digests, so changing a tag or the order of hashed fields breaks compatibility.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -26,27 +29,32 @@ pub(crate) struct Routes;
 pub(crate) struct RetainedMessages;
 pub(crate) struct Bans;
 pub(crate) struct Settings;
+/// The node that owns each client ID.
 pub(crate) struct Owners;
+/// Removed nodes, with the revision of their removal.
 pub(crate) struct Tombstones;
+/// The last applied request of each node, to deduplicate retries.
 pub(crate) struct Requests;
 pub(crate) struct Tokens;
+/// Certificate authorities by serial.
 pub(crate) struct Authorities;
 pub(crate) struct Events;
 pub(crate) struct Wills;
 pub(crate) struct Sessions;
 pub(crate) struct Subscriptions;
-/// Of a shard of the message log, as the next one.
+/// In a message log shard: the IDs of QoS 2 messages that await PUBREL.
 pub(crate) struct Unreleased;
+/// In a message log shard: the highest ownership epoch of each publishing session.
 pub(crate) struct Publishers;
 
-/// Ordered by node, so that all routes of one node stand together.
+/// Ordered by node first, so that the routes of one node are contiguous.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub(crate) struct RouteKey {
     pub node: NodeId,
     pub filter: TopicFilter,
 }
 
-/// The last request of a node that was applied, with what it was answered.
+/// The last applied request of a node, with its replies.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct AppliedRequest {
     pub incarnation: Incarnation,
@@ -60,22 +68,22 @@ impl Schema for Members {
     type Value = Member;
 
     fn hash(key: &NodeId, member: &Member, hasher: &mut RowHasher) {
-        hasher.number(key.get());
-        hasher.text(member.name.as_str());
-        hasher.number(member.roles as u64);
-        hasher.bytes(&member.key);
+        hasher.write_u64(key.get());
+        hasher.write_str(member.name.as_str());
+        hasher.write_u64(member.roles as u64);
+        hasher.write_bytes(&member.key);
         hash_addresses(&member.addresses, hasher);
-        hasher.text(&member.version);
-        hasher.optional(member.election_slot.map(u64::from));
-        hasher.number(member.incarnation.get());
-        hasher.optional(match member.liveness {
+        hasher.write_str(&member.version);
+        hasher.write_option(member.election_slot.map(u64::from));
+        hasher.write_u64(member.incarnation.get());
+        hasher.write_option(match member.liveness {
             Liveness::Up => None,
             Liveness::Down { since } => Some(since.get()),
         });
-        hasher.number(u64::from(member.retiring));
+        hasher.write_u64(u64::from(member.retiring));
     }
 
-    fn weight(_: &NodeId, _: &Member) -> usize {
+    fn row_bytes(_: &NodeId, _: &Member) -> usize {
         256
     }
 }
@@ -86,12 +94,12 @@ impl Schema for Routes {
     type Value = Incarnation;
 
     fn hash(key: &RouteKey, incarnation: &Incarnation, hasher: &mut RowHasher) {
-        hasher.number(key.node.get());
-        hasher.number(incarnation.get());
-        hasher.text(key.filter.as_str());
+        hasher.write_u64(key.node.get());
+        hasher.write_u64(incarnation.get());
+        hasher.write_str(key.filter.as_str());
     }
 
-    fn weight(key: &RouteKey, _: &Incarnation) -> usize {
+    fn row_bytes(key: &RouteKey, _: &Incarnation) -> usize {
         32 + key.filter.as_str().len()
     }
 }
@@ -102,16 +110,16 @@ impl Schema for RetainedMessages {
     type Value = Retained;
 
     fn hash(key: &TopicName, retained: &Retained, hasher: &mut RowHasher) {
-        hasher.text(key.as_str());
-        hasher.number(retained.revision.get());
-        hasher.number(retained.message.qos as u64);
-        hasher.optional(retained.message.expires.map(|time| time.get()));
-        hasher.bytes(&retained.message.payload);
-        hasher.bytes(&retained.message.properties);
+        hasher.write_str(key.as_str());
+        hasher.write_u64(retained.revision.get());
+        hasher.write_u64(retained.message.qos as u64);
+        hasher.write_option(retained.message.expires.map(|time| time.get()));
+        hasher.write_bytes(&retained.message.payload);
+        hasher.write_bytes(&retained.message.properties);
     }
 
-    fn weight(key: &TopicName, retained: &Retained) -> usize {
-        retained.weight(key) as usize
+    fn row_bytes(key: &TopicName, retained: &Retained) -> usize {
+        retained.size(key) as usize
     }
 }
 
@@ -121,13 +129,13 @@ impl Schema for Bans {
     type Value = Ban;
 
     fn hash(subject: &BanSubject, ban: &Ban, hasher: &mut RowHasher) {
-        hasher.number(subject.tag());
-        hasher.text(subject.text());
-        hasher.optional(ban.until.map(|time| time.get()));
-        hasher.text(&ban.reason);
+        hasher.write_u64(subject.tag());
+        hasher.write_str(subject.text());
+        hasher.write_option(ban.until.map(|time| time.get()));
+        hasher.write_str(&ban.reason);
     }
 
-    fn weight(subject: &BanSubject, ban: &Ban) -> usize {
+    fn row_bytes(subject: &BanSubject, ban: &Ban) -> usize {
         32 + subject.text().len() + ban.reason.len()
     }
 }
@@ -138,11 +146,11 @@ impl Schema for Settings {
     type Value = String;
 
     fn hash(key: &String, value: &String, hasher: &mut RowHasher) {
-        hasher.text(key);
-        hasher.text(value);
+        hasher.write_str(key);
+        hasher.write_str(value);
     }
 
-    fn weight(key: &String, value: &String) -> usize {
+    fn row_bytes(key: &String, value: &String) -> usize {
         16 + key.len() + value.len()
     }
 }
@@ -153,13 +161,13 @@ impl Schema for Owners {
     type Value = Owner;
 
     fn hash(client: &ClientId, owner: &Owner, hasher: &mut RowHasher) {
-        hasher.text(client.as_str());
-        hasher.number(owner.node.get());
-        hasher.number(owner.incarnation.get());
-        hasher.number(owner.epoch.revision().get());
+        hasher.write_str(client.as_str());
+        hasher.write_u64(owner.node.get());
+        hasher.write_u64(owner.incarnation.get());
+        hasher.write_u64(owner.epoch.revision().get());
     }
 
-    fn weight(client: &ClientId, _: &Owner) -> usize {
+    fn row_bytes(client: &ClientId, _: &Owner) -> usize {
         32 + client.as_str().len()
     }
 }
@@ -170,11 +178,11 @@ impl Schema for Tombstones {
     type Value = Revision;
 
     fn hash(node: &NodeId, revision: &Revision, hasher: &mut RowHasher) {
-        hasher.number(node.get());
-        hasher.number(revision.get());
+        hasher.write_u64(node.get());
+        hasher.write_u64(revision.get());
     }
 
-    fn weight(_: &NodeId, _: &Revision) -> usize {
+    fn row_bytes(_: &NodeId, _: &Revision) -> usize {
         16
     }
 }
@@ -185,54 +193,54 @@ impl Schema for Requests {
     type Value = AppliedRequest;
 
     fn hash(node: &NodeId, applied: &AppliedRequest, hasher: &mut RowHasher) {
-        hasher.number(node.get());
-        hasher.number(applied.incarnation.get());
-        hasher.number(applied.sequence.get());
-        hasher.number(applied.replies.revision.get());
-        hasher.number(applied.replies.replies.len() as u64);
+        hasher.write_u64(node.get());
+        hasher.write_u64(applied.incarnation.get());
+        hasher.write_u64(applied.sequence.get());
+        hasher.write_u64(applied.replies.revision.get());
+        hasher.write_u64(applied.replies.replies.len() as u64);
         for reply in &applied.replies.replies {
             match reply {
-                Reply::Done => hasher.number(0),
+                Reply::Done => hasher.write_u64(0),
                 Reply::Claimed { epoch } => {
-                    hasher.number(1);
-                    hasher.number(epoch.revision().get());
+                    hasher.write_u64(1);
+                    hasher.write_u64(epoch.revision().get());
                 }
                 Reply::Subscribed { since } => {
-                    hasher.number(6);
-                    hasher.number(since.get());
+                    hasher.write_u64(6);
+                    hasher.write_u64(since.get());
                 }
                 Reply::Rejected(rejection) => {
-                    hasher.number(2);
-                    hasher.number(rejection_tag(rejection));
+                    hasher.write_u64(2);
+                    hasher.write_u64(rejection_tag(rejection));
                 }
-                Reply::Inherited { epoch, will } => {
-                    hasher.number(3);
-                    hasher.number(epoch.revision().get());
+                Reply::ClaimedWithPreviousWill { epoch, will } => {
+                    hasher.write_u64(3);
+                    hasher.write_u64(epoch.revision().get());
                     hash_will(will, hasher);
                 }
-                Reply::Entered(entrance) => {
-                    hasher.number(4);
-                    entrance.hash(hasher);
-                    if let Some(will) = &entrance.will {
+                Reply::SessionClaimed(grant) => {
+                    hasher.write_u64(4);
+                    grant.hash(hasher);
+                    if let Some(will) = &grant.will {
                         hash_will(will, hasher);
                     }
                 }
-                Reply::Awaited => hasher.number(5),
+                Reply::HandoverPending => hasher.write_u64(5),
                 Reply::Appended { end } => {
-                    hasher.number(7);
-                    hasher.number(end.get());
+                    hasher.write_u64(7);
+                    hasher.write_u64(end.get());
                 }
             }
         }
     }
 
-    fn weight(_: &NodeId, applied: &AppliedRequest) -> usize {
-        let handed = applied.replies.replies.iter().map(|reply| match reply {
-            Reply::Inherited { will, .. } => will.bytes(),
-            Reply::Entered(entrance) => entrance.weight(),
+    fn row_bytes(_: &NodeId, applied: &AppliedRequest) -> usize {
+        let payload_sizes = applied.replies.replies.iter().map(|reply| match reply {
+            Reply::ClaimedWithPreviousWill { will, .. } => will.bytes(),
+            Reply::SessionClaimed(grant) => grant.size(),
             _ => 0,
         });
-        64 + 64 * applied.replies.replies.len() + handed.sum::<usize>()
+        64 + 64 * applied.replies.replies.len() + payload_sizes.sum::<usize>()
     }
 }
 
@@ -242,16 +250,16 @@ impl Schema for Tokens {
     type Value = Token;
 
     fn hash(id: &TokenId, token: &Token, hasher: &mut RowHasher) {
-        hasher.number(id.get());
-        hasher.number(token.role as u64);
-        hasher.bytes(&token.key);
-        hasher.number(token.created.get());
-        hasher.number(token.created_by.get());
-        hasher.number(token.expires.get());
-        hasher.optional(token.used_by.map(NodeId::get));
+        hasher.write_u64(id.get());
+        hasher.write_u64(token.role as u64);
+        hasher.write_bytes(&token.key);
+        hasher.write_u64(token.created.get());
+        hasher.write_u64(token.created_by.get());
+        hasher.write_u64(token.expires.get());
+        hasher.write_option(token.used_by.map(NodeId::get));
     }
 
-    fn weight(_: &TokenId, _: &Token) -> usize {
+    fn row_bytes(_: &TokenId, _: &Token) -> usize {
         96
     }
 }
@@ -262,32 +270,32 @@ impl Schema for Authorities {
     type Value = CertificateAuthority;
 
     fn hash(serial: &u32, authority: &CertificateAuthority, hasher: &mut RowHasher) {
-        hasher.number(u64::from(*serial));
-        hasher.bytes(&authority.certificate);
-        hasher.bytes(authority.key.as_bytes());
+        hasher.write_u64(u64::from(*serial));
+        hasher.write_bytes(&authority.certificate);
+        hasher.write_bytes(authority.key.as_bytes());
     }
 
-    fn weight(_: &u32, authority: &CertificateAuthority) -> usize {
+    fn row_bytes(_: &u32, authority: &CertificateAuthority) -> usize {
         32 + authority.certificate.len() + authority.key.as_bytes().len()
     }
 }
 
-/// Events by their entry, and by their order within it.
+/// Keyed by revision and by position within that entry.
 impl Schema for Events {
     const TAG: u8 = 11;
     type Key = (Revision, u32);
     type Value = Event;
 
     fn hash((revision, index): &(Revision, u32), event: &Event, hasher: &mut RowHasher) {
-        hasher.number(revision.get());
-        hasher.number(u64::from(*index));
-        hasher.number(event.time.get());
-        // No name is empty.
-        hasher.text(event.by.as_ref().map_or("", |name| name.as_str()));
-        hash_event(&event.what, hasher);
+        hasher.write_u64(revision.get());
+        hasher.write_u64(u64::from(*index));
+        hasher.write_u64(event.time.get());
+        // Node names are never empty, so the empty string can stand for `None`.
+        hasher.write_str(event.requested_by.as_ref().map_or("", |name| name.as_str()));
+        hash_event(&event.kind, hasher);
     }
 
-    fn weight(_: &(Revision, u32), _: &Event) -> usize {
+    fn row_bytes(_: &(Revision, u32), _: &Event) -> usize {
         256
     }
 }
@@ -297,15 +305,15 @@ impl Schema for Wills {
     type Key = ClientId;
     type Value = StoredWill;
 
-    fn hash(client: &ClientId, kept: &StoredWill, hasher: &mut RowHasher) {
-        hasher.text(client.as_str());
-        hasher.number(kept.epoch.revision().get());
-        hasher.optional(kept.due.map(|due| due.get()));
-        hash_will(&kept.will, hasher);
+    fn hash(client: &ClientId, stored: &StoredWill, hasher: &mut RowHasher) {
+        hasher.write_str(client.as_str());
+        hasher.write_u64(stored.epoch.revision().get());
+        hasher.write_option(stored.due.map(|due| due.get()));
+        hash_will(&stored.will, hasher);
     }
 
-    fn weight(client: &ClientId, kept: &StoredWill) -> usize {
-        kept.weight(client)
+    fn row_bytes(client: &ClientId, stored: &StoredWill) -> usize {
+        stored.size(client)
     }
 }
 
@@ -314,17 +322,17 @@ impl Schema for Sessions {
     type Key = ClientId;
     type Value = PersistentSession;
 
-    fn hash(client: &ClientId, kept: &PersistentSession, hasher: &mut RowHasher) {
-        hasher.text(client.as_str());
-        kept.hash(hasher);
+    fn hash(client: &ClientId, session: &PersistentSession, hasher: &mut RowHasher) {
+        hasher.write_str(client.as_str());
+        session.hash(hasher);
     }
 
-    fn weight(client: &ClientId, kept: &PersistentSession) -> usize {
-        kept.weight(client)
+    fn row_bytes(client: &ClientId, session: &PersistentSession) -> usize {
+        session.size(client)
     }
 }
 
-/// By client, so that all of one stand together.
+/// Keyed by client first, so that the subscriptions of one session are contiguous.
 impl Schema for Subscriptions {
     const TAG: u8 = 17;
     type Key = (ClientId, TopicFilter);
@@ -332,47 +340,47 @@ impl Schema for Subscriptions {
 
     fn hash(
         (client, filter): &(ClientId, TopicFilter),
-        kept: &PersistentSubscription,
+        subscription: &PersistentSubscription,
         hasher: &mut RowHasher,
     ) {
-        hasher.text(client.as_str());
-        hasher.text(filter.as_str());
-        kept.hash(hasher);
+        hasher.write_str(client.as_str());
+        hasher.write_str(filter.as_str());
+        subscription.hash(hasher);
     }
 
-    fn weight((client, filter): &(ClientId, TopicFilter), _: &PersistentSubscription) -> usize {
-        PersistentSubscription::weight(client, filter)
+    fn row_bytes((client, filter): &(ClientId, TopicFilter), _: &PersistentSubscription) -> usize {
+        PersistentSubscription::size(client, filter)
     }
 }
 
 fn hash_will(will: &Will, hasher: &mut RowHasher) {
-    hasher.text(will.topic.as_str());
-    hasher.number(will.message.qos as u64);
-    hasher.bytes(&will.message.payload);
-    hasher.bytes(&will.message.properties);
-    hasher.optional(will.message.expires.map(|time| time.get()));
-    hasher.number(u64::from(will.retain));
-    hasher.number(u64::from(will.delay_s));
-    hasher.optional(will.expiry_s.map(u64::from));
+    hasher.write_str(will.topic.as_str());
+    hasher.write_u64(will.message.qos as u64);
+    hasher.write_bytes(&will.message.payload);
+    hasher.write_bytes(&will.message.properties);
+    hasher.write_option(will.message.expires.map(|time| time.get()));
+    hasher.write_u64(u64::from(will.retain));
+    hasher.write_u64(u64::from(will.delay_s));
+    hasher.write_option(will.expiry_s.map(u64::from));
 }
 
-fn hash_event(what: &EventKind, hasher: &mut RowHasher) {
-    let mut begin = |tag: u64, number: u64, text: &str| {
-        hasher.number(tag);
-        hasher.number(number);
-        hasher.text(text);
+fn hash_event(kind: &EventKind, hasher: &mut RowHasher) {
+    let mut write_header = |tag: u64, number: u64, text: &str| {
+        hasher.write_u64(tag);
+        hasher.write_u64(number);
+        hasher.write_str(text);
     };
-    match what {
-        EventKind::Formed { name } => begin(0, 0, name.as_str()),
+    match kind {
+        EventKind::Formed { name } => write_header(0, 0, name.as_str()),
         EventKind::Admitted {
             node,
             name,
             roles,
-            admission,
+            admission: credential,
         } => {
-            begin(1, node.get(), name.as_str());
-            hasher.number(*roles as u64);
-            hash_admission(*admission, hasher);
+            write_header(1, node.get(), name.as_str());
+            hasher.write_u64(*roles as u64);
+            hash_credential(*credential, hasher);
         }
         EventKind::Up {
             node,
@@ -380,8 +388,8 @@ fn hash_event(what: &EventKind, hasher: &mut RowHasher) {
             incarnation,
             addresses,
         } => {
-            begin(2, node.get(), name.as_str());
-            hasher.number(incarnation.get());
+            write_header(2, node.get(), name.as_str());
+            hasher.write_u64(incarnation.get());
             hash_addresses(addresses, hasher);
         }
         EventKind::Down {
@@ -389,64 +397,68 @@ fn hash_event(what: &EventKind, hasher: &mut RowHasher) {
             name,
             incarnation,
         } => {
-            begin(3, node.get(), name.as_str());
-            hasher.number(incarnation.get());
+            write_header(3, node.get(), name.as_str());
+            hasher.write_u64(incarnation.get());
         }
-        EventKind::Removed { node, name } => begin(4, node.get(), name.as_str()),
+        EventKind::Removed { node, name } => write_header(4, node.get(), name.as_str()),
         EventKind::VotersChanged { voters } => {
-            begin(5, voters.len() as u64, "");
-            voters.iter().for_each(|voter| hasher.number(voter.get()));
+            write_header(5, voters.len() as u64, "");
+            voters
+                .iter()
+                .for_each(|voter| hasher.write_u64(voter.get()));
         }
         EventKind::TokenCreated { id, role } => {
-            begin(6, id.get(), "");
-            hasher.number(*role as u64);
+            write_header(6, id.get(), "");
+            hasher.write_u64(*role as u64);
         }
-        EventKind::TokenRevoked { id } => begin(7, id.get(), ""),
-        EventKind::AuthorityAdded { serial } => begin(8, u64::from(*serial), ""),
-        EventKind::AuthorityRemoved { serial } => begin(9, u64::from(*serial), ""),
-        EventKind::Leaving { node, name } => begin(10, node.get(), name.as_str()),
+        EventKind::TokenRevoked { id } => write_header(7, id.get(), ""),
+        EventKind::AuthorityAdded { serial } => write_header(8, u64::from(*serial), ""),
+        EventKind::AuthorityRemoved { serial } => write_header(9, u64::from(*serial), ""),
+        EventKind::Leaving { node, name } => write_header(10, node.get(), name.as_str()),
     }
 }
 
-fn hash_admission(admission: JoinCredential, hasher: &mut RowHasher) {
-    let (tag, token) = match admission {
+fn hash_credential(credential: JoinCredential, hasher: &mut RowHasher) {
+    let (tag, token) = match credential {
         JoinCredential::Token(id) => (0, id.get()),
         JoinCredential::Cookie => (1, 0),
         JoinCredential::Certificate => (2, 0),
     };
-    hasher.number(tag);
-    hasher.number(token);
+    hasher.write_u64(tag);
+    hasher.write_u64(token);
 }
 
 fn hash_addresses(addresses: &[String], hasher: &mut RowHasher) {
-    hasher.number(addresses.len() as u64);
-    addresses.iter().for_each(|address| hasher.text(address));
+    hasher.write_u64(addresses.len() as u64);
+    addresses
+        .iter()
+        .for_each(|address| hasher.write_str(address));
 }
 
-/// Which rejection it was; what it tells besides follows from the state.
+/// Identifies the variant only; its fields follow from the rest of the state.
 fn rejection_tag(rejection: &Rejection) -> u64 {
     match rejection {
         Rejection::AlreadyFormed => 0,
-        Rejection::BadFounders => 1,
+        Rejection::InvalidFounders => 1,
         Rejection::Join(_) => 2,
         Rejection::NotAMember { .. } => 3,
-        Rejection::OtherIncarnation { .. } => 4,
+        Rejection::IncarnationMismatch { .. } => 4,
         Rejection::LastCore => 5,
         Rejection::ClaimLost { .. } => 6,
         Rejection::TooLarge { .. } => 7,
         Rejection::Token(_) => 8,
-        Rejection::TokenTaken { .. } => 9,
-        Rejection::TokenLifetime => 10,
-        Rejection::RotationUnderWay => 11,
-        Rejection::AuthoritySerial { .. } => 12,
+        Rejection::TokenIdInUse { .. } => 9,
+        Rejection::InvalidTokenLifetime => 10,
+        Rejection::RotationInProgress => 11,
+        Rejection::WrongAuthoritySerial { .. } => 12,
         Rejection::NewestAuthority => 13,
-        Rejection::AuthorityNeeded { .. } => 14,
+        Rejection::AuthorityInUse { .. } => 14,
         Rejection::NoSuchWill => 15,
         Rejection::NoSuchClient => 16,
-        Rejection::OldJudgement => 17,
+        Rejection::StaleLeaseExpiry => 17,
         Rejection::MalformedMessage { .. } => 18,
-        Rejection::OtherLog => 19,
-        Rejection::OtherUser => 20,
+        Rejection::WrongRaftGroup => 19,
+        Rejection::UserMismatch => 20,
     }
 }
 
@@ -456,11 +468,11 @@ impl Schema for Unreleased {
     type Value = ();
 
     fn hash(id: &UnreleasedId, (): &(), hasher: &mut RowHasher) {
-        hasher.number(id.session.get());
-        hasher.number(u64::from(id.packet));
+        hasher.write_u64(id.session.get());
+        hasher.write_u64(u64::from(id.packet_id));
     }
 
-    fn weight(_: &UnreleasedId, (): &()) -> usize {
+    fn row_bytes(_: &UnreleasedId, (): &()) -> usize {
         16
     }
 }
@@ -471,11 +483,11 @@ impl Schema for Publishers {
     type Value = Epoch;
 
     fn hash(session: &SessionId, epoch: &Epoch, hasher: &mut RowHasher) {
-        hasher.number(session.get());
-        hasher.number(epoch.revision().get());
+        hasher.write_u64(session.get());
+        hasher.write_u64(epoch.revision().get());
     }
 
-    fn weight(_: &SessionId, _: &Epoch) -> usize {
+    fn row_bytes(_: &SessionId, _: &Epoch) -> usize {
         16
     }
 }

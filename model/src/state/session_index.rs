@@ -1,49 +1,51 @@
-//! What follows from the sessions that the cluster keeps.
+//! Data derived from the persistent sessions: their total size, an expiry queue, and reference
+//! counts for the routes that their subscriptions need. It is rebuilt from the tables on restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{NodeId, Timestamp};
 use crate::limits::MAX_SESSION_BYTES;
 use crate::session::client_id::ClientId;
-use crate::session::{PersistentSession, PersistentSubscription, is_for_group, is_logged};
+use crate::session::{PersistentSession, PersistentSubscription, is_logged, is_logged_for_group};
 use crate::state::core_tables::CoreRows;
 use crate::topic::filter::TopicFilter;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SessionIndex {
-    /// Of sessions and subscriptions.
+    /// The total size of all sessions and subscriptions.
     bytes: usize,
-    /// Those whose clients have gone, by when they are over.
-    ending: BTreeSet<(Timestamp, ClientId)>,
-    /// How many subscriptions there are for a route beyond the first, if there are any: most have
-    /// but one.
-    others: Routes,
+    /// Offline sessions, ordered by expiry time.
+    expiry_queue: BTreeSet<(Timestamp, ClientId)>,
+    /// References to each route beyond the first. Most routes have only one and are not listed.
+    extra_refs: RouteRefCounts,
 }
 
-/// Numbers of subscriptions by who holds a route for them: the log holds one for each filter, and the
-/// reader of a node one for each that a client there wants. The log holds a shared filter for each
-/// member whose session is kept, and for the group's own.
-type Routes = BTreeMap<(NodeId, TopicFilter), u32>;
+/// Reference counts by route holder and filter.
+///
+/// A subscription that is served from the message log references two routes: one held by
+/// `NodeId::LOG`, and one held by the log reader ID of the client's owner. A shared filter is held
+/// by `NodeId::LOG`, once per persistent member and once for the group's own session.
+type RouteRefCounts = BTreeMap<(NodeId, TopicFilter), u32>;
 
-/// Of all sessions.
-pub(super) fn routes_of(rows: &CoreRows) -> Routes {
-    let mut routes = Routes::new();
-    let mut hold = |holder, filter: &TopicFilter| {
+/// Computes the full reference counts from the tables.
+pub(super) fn count_route_refs(rows: &CoreRows) -> RouteRefCounts {
+    let mut routes = RouteRefCounts::new();
+    let mut add_ref = |holder, filter: &TopicFilter| {
         *routes.entry((holder, filter.clone())).or_default() += 1;
     };
     for (client, _) in rows.sessions.iter() {
         if let Some(filter) = client.to_group() {
-            hold(NodeId::LOG, &filter);
+            add_ref(NodeId::LOG, &filter);
         }
     }
-    for ((client, filter), kept) in rows.subscriptions.iter() {
-        if is_for_group(filter, kept.terms) {
-            hold(NodeId::LOG, filter);
+    for ((client, filter), subscription) in rows.subscriptions.iter() {
+        if is_logged_for_group(filter, subscription.params) {
+            add_ref(NodeId::LOG, filter);
         }
-        if is_logged(filter, kept.terms) {
-            hold(NodeId::LOG, filter);
+        if is_logged(filter, subscription.params) {
+            add_ref(NodeId::LOG, filter);
             if let Some(owner) = rows.owners.get(client) {
-                hold(owner.node.reader(), filter);
+                add_ref(owner.node.reader(), filter);
             }
         }
     }
@@ -51,84 +53,98 @@ pub(super) fn routes_of(rows: &CoreRows) -> Routes {
 }
 
 impl SessionIndex {
-    pub(super) fn of(rows: &CoreRows) -> Self {
+    pub(super) fn from_rows(rows: &CoreRows) -> Self {
         let mut index = Self::default();
-        for (client, kept) in rows.sessions.iter() {
-            index.add_session(client, kept);
+        for (client, session) in rows.sessions.iter() {
+            index.add_session(client, session);
         }
         for ((client, filter), _) in rows.subscriptions.iter() {
             index.add_subscription(client, filter);
         }
-        let routes = routes_of(rows).into_iter();
-        let others = routes.map(|(route, count)| (route, count - 1));
-        index.others = others.filter(|(_, count)| *count > 0).collect();
+        let routes = count_route_refs(rows).into_iter();
+        let extra_refs = routes.map(|(route, count)| (route, count - 1));
+        index.extra_refs = extra_refs.filter(|(_, count)| *count > 0).collect();
         index
     }
 
-    pub(super) fn add_session(&mut self, client: &ClientId, kept: &PersistentSession) {
-        self.bytes += kept.weight(client);
-        if let Some(ends) = kept.ends {
-            self.ending.insert((ends, client.clone()));
+    pub(super) fn add_session(&mut self, client: &ClientId, session: &PersistentSession) {
+        self.bytes += session.size(client);
+        if let Some(expires) = session.expires {
+            self.expiry_queue.insert((expires, client.clone()));
         }
     }
 
-    pub(super) fn remove_session(&mut self, client: &ClientId, kept: &PersistentSession) {
-        self.bytes -= kept.weight(client);
-        if let Some(ends) = kept.ends {
-            self.ending.remove(&(ends, client.clone()));
+    pub(super) fn remove_session(&mut self, client: &ClientId, session: &PersistentSession) {
+        self.bytes -= session.size(client);
+        if let Some(expires) = session.expires {
+            self.expiry_queue.remove(&(expires, client.clone()));
         }
     }
 
     pub(super) fn add_subscription(&mut self, client: &ClientId, filter: &TopicFilter) {
-        self.bytes += PersistentSubscription::weight(client, filter);
+        self.bytes += PersistentSubscription::size(client, filter);
     }
 
     pub(super) fn remove_subscription(&mut self, client: &ClientId, filter: &TopicFilter) {
-        self.bytes -= PersistentSubscription::weight(client, filter);
+        self.bytes -= PersistentSubscription::size(client, filter);
     }
 
-    pub(super) const fn has_room_for(&self, bytes: usize) -> bool {
+    pub(super) const fn has_capacity_for(&self, bytes: usize) -> bool {
         self.bytes + bytes <= MAX_SESSION_BYTES
     }
 
-    /// The one that is over for the longest time by then.
-    pub(super) fn over_by(&self, time: Timestamp) -> Option<&ClientId> {
-        let (ends, client) = self.ending.first()?;
-        (*ends <= time).then_some(client)
+    /// The session that expired first, if any has expired by `time`.
+    pub(super) fn oldest_expired(&self, time: Timestamp) -> Option<&ClientId> {
+        let (expires, client) = self.expiry_queue.first()?;
+        (*expires <= time).then_some(client)
     }
 
-    /// Says whether it is the first subscription for that route. `is_held` is whether there is one.
-    pub(super) fn hold(&mut self, holder: NodeId, filter: &TopicFilter, is_held: bool) -> bool {
-        if is_held {
-            *self.others.entry((holder, filter.clone())).or_default() += 1;
+    /// Adds a reference to a route. Returns `true` if it is the first, so the route must be
+    /// created.
+    pub(super) fn add_route_ref(
+        &mut self,
+        holder: NodeId,
+        filter: &TopicFilter,
+        route_exists: bool,
+    ) -> bool {
+        if route_exists {
+            *self.extra_refs.entry((holder, filter.clone())).or_default() += 1;
         }
-        !is_held
+        !route_exists
     }
 
-    /// Whether there is more than one subscription for it.
-    pub(super) fn has_others(&self, holder: NodeId, filter: &TopicFilter) -> bool {
-        self.others.contains_key(&(holder, filter.clone()))
+    /// Whether the route has more than one reference.
+    pub(super) fn has_extra_refs(&self, holder: NodeId, filter: &TopicFilter) -> bool {
+        self.extra_refs.contains_key(&(holder, filter.clone()))
     }
 
-    /// Says whether it was the last one. `is_held` is whether there was one.
-    pub(super) fn let_go(&mut self, holder: NodeId, filter: &TopicFilter, is_held: bool) -> bool {
+    /// Removes a reference to a route. Returns `true` if it was the last, so the route must be
+    /// removed.
+    pub(super) fn remove_route_ref(
+        &mut self,
+        holder: NodeId,
+        filter: &TopicFilter,
+        route_exists: bool,
+    ) -> bool {
         let key = (holder, filter.clone());
-        let Some(others) = self.others.get_mut(&key) else {
-            return is_held;
+        let Some(extra_refs) = self.extra_refs.get_mut(&key) else {
+            return route_exists;
         };
-        *others -= 1;
-        if *others == 0 {
-            self.others.remove(&key);
+        *extra_refs -= 1;
+        if *extra_refs == 0 {
+            self.extra_refs.remove(&key);
         }
         false
     }
 
-    pub(super) fn forget(&mut self, holder: NodeId) {
-        let of_holder = (holder, TopicFilter::least())..;
-        let of_holder = self.others.range(of_holder).map(|(key, _)| key.clone());
-        let of_holder: Vec<_> = of_holder.take_while(|(it, _)| *it == holder).collect();
-        for key in of_holder {
-            self.others.remove(&key);
+    pub(super) fn clear_route_refs(&mut self, holder: NodeId) {
+        let range = (holder, TopicFilter::min_value())..;
+        let keys = self.extra_refs.range(range).map(|(key, _)| key.clone());
+        let keys: Vec<_> = keys
+            .take_while(|(key_holder, _)| *key_holder == holder)
+            .collect();
+        for key in keys {
+            self.extra_refs.remove(&key);
         }
     }
 }

@@ -1,4 +1,8 @@
-//! All sessions as they were at some time, for who has to look at each of them.
+//! Queries that scan all persistent sessions, for message log retention and the admin API. They run
+//! on a point-in-time copy, so they do not block the state machine.
+//!
+//! A session's *lag* is the number of stored messages after its cursors, whether or not they match
+//! its subscriptions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,36 +15,37 @@ use crate::state::schema::{Sessions, Subscriptions};
 use crate::state::table::Table;
 use crate::topic::filter::TopicFilter;
 
-/// A session that keeps messages in the log.
+/// A session whose cursor holds back the trimming of a message log shard.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LaggingSession {
     pub client: ClientId,
-    /// Of its last claim.
+    /// The session's current ownership epoch.
     pub epoch: Epoch,
+    /// The session's cursor in the shard.
     pub next: Offset,
-    /// What it wants of the log, and since when.
+    /// The filters served from the log, each with the revision at which it was subscribed.
     pub filters: Vec<(TopicFilter, Revision)>,
 }
 
-/// A session whose client is away.
+/// A session whose client is disconnected.
 #[derive(Debug, PartialEq, Eq)]
 pub struct OfflineSession {
     pub client: ClientId,
-    /// Of its last claim.
+    /// The session's current ownership epoch.
     pub epoch: Epoch,
     pub need: RetentionNeed,
 }
 
-/// What a session needs of the message log.
+/// The part of the message log that a session still needs.
 #[derive(Debug, PartialEq, Eq)]
 pub struct RetentionNeed {
-    /// The first message of each shard that it may need.
+    /// For each shard, the offset of the first message that the session may need.
     pub next: Vec<Offset>,
-    /// What it wants, and since when.
+    /// The filters served from the log, each with the revision at which it was subscribed.
     pub filters: Vec<(TopicFilter, Revision)>,
 }
 
-/// A copy that took no time to make.
+/// A point-in-time copy of all persistent sessions, taken in constant time.
 #[derive(Debug)]
 pub struct SessionsSnapshot {
     pub(super) sessions: Table<Sessions>,
@@ -48,8 +53,8 @@ pub struct SessionsSnapshot {
 }
 
 impl SessionsSnapshot {
-    /// Which of them there still are.
-    pub fn remaining(&self, ids: &BTreeSet<SessionId>) -> BTreeSet<SessionId> {
+    /// Returns those of `ids` that still exist.
+    pub fn existing_ids(&self, ids: &BTreeSet<SessionId>) -> BTreeSet<SessionId> {
         if ids.is_empty() {
             return BTreeSet::new();
         }
@@ -57,12 +62,12 @@ impl SessionsSnapshot {
         sessions.filter(|id| ids.contains(id)).collect()
     }
 
-    /// How far each of them is in each shard of the log.
+    /// The cursor of every session in every shard.
     pub fn cursors(&self) -> impl Iterator<Item = (SessionId, Cursor)> + '_ {
         let sessions = self.sessions.iter();
         sessions.flat_map(|(_, session)| {
-            let positions = session.positions.iter();
-            positions.map(|position| (session.id, position))
+            let cursors = session.cursors.iter();
+            cursors.map(|cursor| (session.id, cursor))
         })
     }
 
@@ -70,109 +75,114 @@ impl SessionsSnapshot {
         self.sessions.len()
     }
 
-    /// From that one on or from the first, in order.
-    pub fn clients_from(&self, from: Option<ClientId>, most: usize) -> Vec<ClientId> {
-        let from = from.unwrap_or_else(ClientId::least);
-        let rows = self.sessions.range(from..).take(most);
+    /// Returns up to `limit` client IDs in order, starting at `from`.
+    pub fn clients_from(&self, from: Option<ClientId>, limit: usize) -> Vec<ClientId> {
+        let from = from.unwrap_or_else(ClientId::min_value);
+        let rows = self.sessions.range(from..).take(limit);
         rows.map(|(client, _)| client.clone()).collect()
     }
 
-    /// Those with the most messages before them, `held` being those of each shard.
-    pub fn neediest(&self, held: &[Range<Offset>], most: usize) -> Vec<ClientId> {
-        let readers = self.readers().collect::<BTreeSet<_>>().into_iter();
-        let mut needs: Vec<(u64, &ClientId)> = readers
-            .map(|client| (self.behind(client, held), client))
+    /// Returns up to `limit` sessions, highest lag first. `shard_ranges` holds the offsets that
+    /// each shard stores.
+    pub fn most_lagging(&self, shard_ranges: &[Range<Offset>], limit: usize) -> Vec<ClientId> {
+        let log_readers = self.log_readers().collect::<BTreeSet<_>>().into_iter();
+        let mut by_lag: Vec<(u64, &ClientId)> = log_readers
+            .map(|client| (self.lag(client, shard_ranges), client))
             .collect();
-        needs.sort_unstable_by(|one, other| other.0.cmp(&one.0).then(one.1.cmp(other.1)));
-        let needs = needs.into_iter().take(most);
-        needs.map(|(_, client)| client.clone()).collect()
+        by_lag.sort_unstable_by(|left, right| right.0.cmp(&left.0).then(left.1.cmp(right.1)));
+        let by_lag = by_lag.into_iter().take(limit);
+        by_lag.map(|(_, client)| client.clone()).collect()
     }
 
-    fn behind(&self, client: &ClientId, held: &[Range<Offset>]) -> u64 {
+    fn lag(&self, client: &ClientId, shard_ranges: &[Range<Offset>]) -> u64 {
         let session = self.sessions.get(client);
-        let positions = session.into_iter().flat_map(|it| it.positions.iter());
-        let behind = positions.map(|position| {
-            let held = held.get(usize::from(position.shard));
-            held.map_or(0, |held| {
-                let next = position.next.max(held.start);
-                held.end.get().saturating_sub(next.get())
+        let cursors = session
+            .into_iter()
+            .flat_map(|session| session.cursors.iter());
+        let shard_lags = cursors.map(|cursor| {
+            let range = shard_ranges.get(usize::from(cursor.shard));
+            range.map_or(0, |range| {
+                let next = cursor.next.max(range.start);
+                range.end.get().saturating_sub(next.get())
             })
         });
-        behind.sum()
+        shard_lags.sum()
     }
 
-    /// Without saying where its client is.
+    /// Describes a session, listing at most `max_filters` of its filters. The caller fills in the
+    /// owning node and the backlog.
     pub fn report(
         &self,
         client: &ClientId,
-        held: &[Range<Offset>],
-        most_filters: usize,
+        shard_ranges: &[Range<Offset>],
+        max_filters: usize,
     ) -> Option<SessionReport> {
         let session = self.sessions.get(client)?;
         let subscriptions = self.subscriptions_of(client);
-        let (mut count, mut is_reader, mut filters) = (0, false, Vec::new());
-        for (filter, kept) in subscriptions {
+        let (mut count, mut reads_log, mut filters) = (0, false, Vec::new());
+        for (filter, subscription) in subscriptions {
             count += 1;
-            is_reader |= is_logged(filter, kept.terms);
-            if filters.len() < most_filters {
+            reads_log |= is_logged(filter, subscription.params);
+            if filters.len() < max_filters {
                 filters.push(filter.clone());
             }
         }
         Some(SessionReport {
             client: client.clone(),
             node: None,
-            ends: session.ends,
-            behind: if is_reader {
-                self.behind(client, held)
+            expires: session.expires,
+            lag: if reads_log {
+                self.lag(client, shard_ranges)
             } else {
                 0
             },
-            waiting: None,
+            backlog: None,
             subscriptions: count,
             filters,
         })
     }
 
-    /// What a session wants of each shard of the log, and from where on. Nothing if it has no
-    /// subscriptions for it.
-    pub fn need_of(&self, client: &ClientId, shards: usize) -> Option<RetentionNeed> {
+    /// The part of the log that the session needs. `None` if the session does not exist or has no
+    /// subscriptions served from the log.
+    pub fn retention_need(&self, client: &ClientId, shards: usize) -> Option<RetentionNeed> {
         let session = self.sessions.get(client)?;
         let mut next = vec![Offset::default(); shards];
-        for position in session.positions.iter() {
-            if let Some(next) = next.get_mut(usize::from(position.shard)) {
-                *next = position.next;
+        for cursor in session.cursors.iter() {
+            if let Some(next) = next.get_mut(usize::from(cursor.shard)) {
+                *next = cursor.next;
             }
         }
         let filters: Vec<_> = self.logged_filters(client).collect();
         (!filters.is_empty()).then_some(RetentionNeed { next, filters })
     }
 
-    /// Of so many sessions from that one on, those without a client that have more than `least`
-    /// messages before them, wanted or not; and which one comes next. Not those that are in the midst
-    /// of taking a message of QoS 2, nor groups.
-    pub fn absentees(
+    /// Scans up to `limit` sessions starting at `from`. Returns the offline ones whose lag exceeds
+    /// `lag_threshold`, and the client ID at which to resume. Skips shared subscription groups and
+    /// sessions with a QoS 2 delivery in progress.
+    pub fn scan_offline(
         &self,
         from: &ClientId,
-        held: &[Range<Offset>],
-        (least, most): (u64, usize),
+        shard_ranges: &[Range<Offset>],
+        (lag_threshold, limit): (u64, usize),
     ) -> (Vec<OfflineSession>, Option<ClientId>) {
         let mut rows = self.sessions.range(from.clone()..);
-        let absentees = rows.by_ref().take(most).filter_map(|(client, session)| {
-            session.ends?;
-            let mut positions = session.positions.iter();
-            let is_half_way = positions.any(|position| !position.received.is_empty());
-            let is_behind = client.to_group().is_none() && self.behind(client, held) > least;
-            if is_half_way || !is_behind {
+        let offline = rows.by_ref().take(limit).filter_map(|(client, session)| {
+            session.expires?;
+            let mut cursors = session.cursors.iter();
+            let has_qos2_in_progress = cursors.any(|cursor| !cursor.received.is_empty());
+            let is_lagging =
+                client.to_group().is_none() && self.lag(client, shard_ranges) > lag_threshold;
+            if has_qos2_in_progress || !is_lagging {
                 return None;
             }
             Some(OfflineSession {
                 client: client.clone(),
                 epoch: session.epoch,
-                need: self.need_of(client, held.len())?,
+                need: self.retention_need(client, shard_ranges.len())?,
             })
         });
-        let absentees = absentees.collect();
-        (absentees, rows.next().map(|(client, _)| client.clone()))
+        let offline = offline.collect();
+        (offline, rows.next().map(|(client, _)| client.clone()))
     }
 
     fn logged_filters<'a>(
@@ -180,82 +190,79 @@ impl SessionsSnapshot {
         client: &'a ClientId,
     ) -> impl Iterator<Item = (TopicFilter, Revision)> + 'a {
         let subscriptions = self.subscriptions_of(client);
-        let logged = subscriptions.filter(|(filter, kept)| is_logged(filter, kept.terms));
-        logged.map(|(filter, kept)| (filter.clone(), kept.since))
+        let logged =
+            subscriptions.filter(|(filter, subscription)| is_logged(filter, subscription.params));
+        logged.map(|(filter, subscription)| (filter.clone(), subscription.since))
     }
 
     fn subscriptions_of<'a>(
         &'a self,
         client: &'a ClientId,
     ) -> impl Iterator<Item = (&'a TopicFilter, &'a PersistentSubscription)> {
-        let from = (client.clone(), TopicFilter::least());
+        let from = (client.clone(), TopicFilter::min_value());
         let rows = self.subscriptions.range(from..);
-        let rows = rows.take_while(move |((of, _), _)| of == client);
-        rows.map(|((_, filter), kept)| (filter, kept))
+        let rows = rows.take_while(move |((row_client, _), _)| row_client == client);
+        rows.map(|((_, filter), subscription)| (filter, subscription))
     }
 
-    /// The first message of a shard that a session may still need, and whose session that is.
+    /// The lowest offset in `shard` that any session may still need, with that session's client ID.
     pub fn slowest(&self, shard: u8) -> Option<(Offset, &ClientId)> {
         let mut slowest: Option<(Offset, &ClientId)> = None;
         for (client, session) in self.sessions.iter() {
-            let mut positions = session.positions.iter();
-            let known = positions.find(|position| position.shard == shard);
-            let next = known.map_or_else(Offset::default, |it| it.next);
-            // Few are slower than all before them, so few are asked what they want.
-            if slowest.is_none_or(|(least, _)| next < least) && self.is_reader(client) {
+            let mut cursors = session.cursors.iter();
+            let shard_cursor = cursors.find(|cursor| cursor.shard == shard);
+            let next = shard_cursor.map_or_else(Offset::default, |cursor| cursor.next);
+            // Compare offsets first: it is cheaper than scanning subscriptions and rarely succeeds.
+            if slowest.is_none_or(|(min_offset, _)| next < min_offset) && self.reads_log(client) {
                 slowest = Some((next, client));
             }
         }
         slowest
     }
 
-    /// Whether it has subscriptions for the log.
-    fn is_reader(&self, client: &ClientId) -> bool {
+    /// Whether the session has a subscription that is served from the log.
+    fn reads_log(&self, client: &ClientId) -> bool {
         let mut subscriptions = self.subscriptions_of(client);
-        subscriptions.any(|(filter, kept)| is_logged(filter, kept.terms))
+        subscriptions.any(|(filter, subscription)| is_logged(filter, subscription.params))
     }
 
-    /// The sessions without a client that have the most messages of a shard before them, with what
-    /// they want of the log: so many of those that are open, and only if there are at least `far`
-    /// before that message.
-    pub fn far_behind(
+    /// Returns up to `limit` offline sessions whose cursor in `shard` is at least `min_lag` below
+    /// `end`, highest lag first. Skips sessions with a QoS 2 delivery in progress and those that
+    /// `is_candidate` rejects.
+    pub fn lagging_offline(
         &self,
         shard: u8,
         end: Offset,
-        (far, most): (u64, usize),
-        is_open: impl Fn(&ClientId, (Epoch, Offset)) -> bool,
+        (min_lag, limit): (u64, usize),
+        is_candidate: impl Fn(&ClientId, (Epoch, Offset)) -> bool,
     ) -> Vec<LaggingSession> {
-        self.stragglers(shard, most, |client, session, position| {
-            let is_free = session.ends.is_some() && position.received.is_empty();
-            let is_far = end.get().saturating_sub(position.next.get()) >= far;
-            is_free && is_far && is_open(client, (session.epoch, position.next))
+        self.lagging_sessions(shard, limit, |client, session, cursor| {
+            let is_idle = session.expires.is_some() && cursor.received.is_empty();
+            let is_lagging = end.get().saturating_sub(cursor.next.get()) >= min_lag;
+            is_idle && is_lagging && is_candidate(client, (session.epoch, cursor.next))
         })
     }
 
-    /// So many of those that are not past all messages before that one, the furthest behind first.
-    pub fn before(&self, shard: u8, end: Offset, most: usize) -> Vec<LaggingSession> {
-        self.stragglers(shard, most, |_, _, position| position.next < end)
+    /// Returns up to `limit` sessions whose cursor in `shard` is below `end`, highest lag first.
+    pub fn with_cursor_below(&self, shard: u8, end: Offset, limit: usize) -> Vec<LaggingSession> {
+        self.lagging_sessions(shard, limit, |_, _, cursor| cursor.next < end)
     }
 
-    fn stragglers(
+    fn lagging_sessions(
         &self,
         shard: u8,
-        most: usize,
-        is_asked_for: impl Fn(&ClientId, &PersistentSession, &Cursor) -> bool,
+        limit: usize,
+        predicate: impl Fn(&ClientId, &PersistentSession, &Cursor) -> bool,
     ) -> Vec<LaggingSession> {
-        let positions = self.sessions.iter().filter_map(|(client, session)| {
-            let mut positions = session.positions.iter();
-            let position = positions.find(|it| it.shard == shard)?;
-            is_asked_for(client, session, &position).then_some((
-                position.next,
-                client,
-                session.epoch,
-            ))
+        let candidates = self.sessions.iter().filter_map(|(client, session)| {
+            let mut cursors = session.cursors.iter();
+            let cursor = cursors.find(|cursor| cursor.shard == shard)?;
+            predicate(client, session, &cursor).then_some((cursor.next, client, session.epoch))
         });
-        let mut behind: Vec<(Offset, &ClientId, Epoch)> = positions.collect();
-        behind.sort_unstable();
-        behind.truncate(most);
-        let stragglers = behind
+        let mut sorted: Vec<(Offset, &ClientId, Epoch)> = candidates.collect();
+        sorted.sort_unstable();
+        sorted.truncate(limit);
+        let lagging = sorted
             .into_iter()
             .map(|(next, client, epoch)| LaggingSession {
                 client: client.clone(),
@@ -263,13 +270,15 @@ impl SessionsSnapshot {
                 next,
                 filters: self.logged_filters(client).collect(),
             });
-        stragglers.collect()
+        lagging.collect()
     }
 
-    /// Whose subscriptions are for the log, in order.
-    fn readers(&self) -> impl Iterator<Item = &ClientId> {
+    /// The client ID of each subscription that is served from the log, in order and with
+    /// duplicates.
+    fn log_readers(&self) -> impl Iterator<Item = &ClientId> {
         let subscriptions = self.subscriptions.iter();
-        let logged = subscriptions.filter(|((_, filter), kept)| is_logged(filter, kept.terms));
+        let logged = subscriptions
+            .filter(|((_, filter), subscription)| is_logged(filter, subscription.params));
         logged.map(|((client, _), _)| client)
     }
 }

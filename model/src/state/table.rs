@@ -1,8 +1,7 @@
-//! A replicated table: ordered rows and a digest kept up to date with them.
+//! A table of the replicated state: ordered rows with an incrementally maintained digest.
 //!
-//! Rows live in a persistent map: cloning a table takes constant time, and the
-//! clone stays as it is while the original goes on. Snapshots are made from
-//! such clones, away from the path that applies entries.
+//! Rows live in a persistent map, so a clone takes constant time and is unaffected by later writes.
+//! Snapshots are encoded from such clones, off the path that applies entries.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -11,16 +10,16 @@ use imbl::OrdMap;
 use crate::ids::Digest;
 use crate::state::digest::RowHasher;
 
-/// What a table holds and how its rows enter the digest.
+/// Defines a table's row type and how rows are hashed into its digest.
 pub(crate) trait Schema {
-    /// Told apart from all other tables in the digest.
+    /// Distinguishes this table's rows from those of all other tables in the digest.
     const TAG: u8;
     type Key: Ord + Clone;
     type Value: Clone + PartialEq;
 
     fn hash(key: &Self::Key, value: &Self::Value, hasher: &mut RowHasher);
-    /// About how many bytes the row takes in a snapshot.
-    fn weight(key: &Self::Key, value: &Self::Value) -> usize;
+    /// Approximate size of the row in a snapshot, in bytes.
+    fn row_bytes(key: &Self::Key, value: &Self::Value) -> usize;
 }
 
 pub(crate) struct Table<S: Schema> {
@@ -41,8 +40,8 @@ impl<S: Schema> Table<S> {
         self.rows.get(key)
     }
 
-    /// The key as it stands here. Whoever keeps it elsewhere too takes no memory for it.
-    pub(crate) fn own_key(&self, key: &S::Key) -> Option<&S::Key> {
+    /// Returns the table's own copy of `key`. Cloning that copy shares its allocation.
+    pub(crate) fn stored_key(&self, key: &S::Key) -> Option<&S::Key> {
         self.rows.get_key_value(key).map(|(key, _)| key)
     }
 
@@ -69,15 +68,15 @@ impl<S: Schema> Table<S> {
         self.rows.range(range)
     }
 
-    /// Returns what stood there before.
+    /// Inserts a row and returns the value it replaced.
     pub(crate) fn insert(&mut self, key: S::Key, value: S::Value) -> Option<S::Value> {
         let added = row_digest::<S>(&key, &value);
-        let before = self.rows.insert(key.clone(), value);
-        if let Some(before) = &before {
-            self.digest = self.digest.without(row_digest::<S>(&key, before));
+        let previous = self.rows.insert(key.clone(), value);
+        if let Some(previous) = &previous {
+            self.digest = self.digest.without(row_digest::<S>(&key, previous));
         }
         self.digest = self.digest.with(added);
-        before
+        previous
     }
 
     pub(crate) fn remove(&mut self, key: &S::Key) -> Option<S::Value> {
@@ -86,19 +85,19 @@ impl<S: Schema> Table<S> {
         Some(removed)
     }
 
-    /// Rows after `last` in order, until they weigh `budget`; at least one if
-    /// there is any.
+    /// Clones the rows after `last_key`, in order, until their size reaches `max_bytes`. Returns at
+    /// least one row if any remain.
     pub(crate) fn rows_after(
         &self,
-        last: Option<&S::Key>,
-        budget: usize,
+        last_key: Option<&S::Key>,
+        max_bytes: usize,
     ) -> Vec<(S::Key, S::Value)> {
-        let from = last.map_or(Bound::Unbounded, Bound::Excluded);
+        let from = last_key.map_or(Bound::Unbounded, Bound::Excluded);
         let rows = self.rows.range::<_, S::Key>((from, Bound::Unbounded));
-        take_rows::<S>(rows, budget)
+        take_rows::<S>(rows, max_bytes)
     }
 
-    /// The digest agrees with the rows.
+    /// Asserts that the digest matches the rows.
     pub(crate) fn validate(&self) {
         let expected = self.rows.iter().fold(Digest::EMPTY, |sum, (key, value)| {
             sum.with(row_digest::<S>(key, value))
@@ -107,19 +106,19 @@ impl<S: Schema> Table<S> {
     }
 }
 
-/// Clones leading rows until their weight reaches `budget`.
+/// Clones leading rows until their size reaches `max_bytes`.
 pub(crate) fn take_rows<'a, S: Schema>(
     rows: impl Iterator<Item = (&'a S::Key, &'a S::Value)>,
-    budget: usize,
+    max_bytes: usize,
 ) -> Vec<(S::Key, S::Value)>
 where
     S::Key: 'a,
     S::Value: 'a,
 {
-    let mut weight = 0;
+    let mut bytes = 0;
     rows.take_while(|(key, value)| {
-        let fits = weight < budget;
-        weight += S::weight(key, value);
+        let fits = bytes < max_bytes;
+        bytes += S::row_bytes(key, value);
         fits
     })
     .map(|(key, value)| (key.clone(), value.clone()))

@@ -1,10 +1,16 @@
+//! Tests of the cluster state machine: request deduplication, claims, incarnations and retained
+//! messages. The submodules cover sessions, wills, membership and security.
+//!
+//! The harness starts with a cluster of nodes 1 and 2. Its methods that submit commands take the
+//! sender's node ID and incarnation as their first two arguments.
+
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod absentees;
 mod groups;
 mod harness;
 mod isolation;
 mod membership;
+mod offline_sessions;
 mod security;
 mod sessions;
 mod wills;
@@ -22,21 +28,21 @@ use crate::state::change::Change;
 use crate::state::command::Command;
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 use crate::state::tests::harness::{
-    Cluster, claim, client, down, filter, join, origin, retain, route, up,
+    TestCluster, add_route, claim, client, filter, join, member_down, member_up, origin, retain,
 };
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::MatchCache;
 use crate::topic::name::TopicName;
 
 #[test]
-fn nothing_but_forming_is_possible_at_first() {
+fn requests_are_rejected_before_cluster_is_formed() {
     let mut state = ClusterState::new(0);
     let batch = Batch {
         time: Timestamp::new(1),
         requests: vec![Request {
             origin: origin(1, 1),
             sequence: Sequence::new(1),
-            commands: vec![route("a")],
+            commands: vec![add_route("a")],
         }],
     };
     let digest = state.digest();
@@ -46,15 +52,15 @@ fn nothing_but_forming_is_possible_at_first() {
 }
 
 #[test]
-fn a_cluster_is_formed_once_and_by_sound_founders() {
-    let mut cluster = Cluster::formed();
+fn cluster_is_formed_once_and_only_by_valid_founders() {
+    let mut cluster = TestCluster::formed();
     let form = |founders: Vec<_>| Command::Form {
         id: ClusterId::new(5),
         name: ClusterName::new("other").unwrap(),
         founders,
     };
-    let again = cluster.one(1, 1, form(vec![member(3, "x@h")]));
-    assert_eq!(again, Reply::Rejected(Rejection::AlreadyFormed));
+    let second_form = cluster.execute(1, 1, form(vec![member(3, "x@h")]));
+    assert_eq!(second_form, Reply::Rejected(Rejection::AlreadyFormed));
 
     let mut replicant = member(1, "a@h");
     replicant.roles = crate::cluster::member::Roles::Replicant;
@@ -64,19 +70,19 @@ fn a_cluster_is_formed_once_and_by_sound_founders() {
         vec![member(1, "a@h"), member(1, "b@h")],
         vec![member(1, "a@h"), member(2, "a@h")],
     ] {
-        let mut fresh = Cluster {
+        let mut unformed = TestCluster {
             state: ClusterState::new(0),
-            ..Cluster::formed()
+            ..TestCluster::formed()
         };
-        let reply = fresh.one(1, 1, form(founders));
-        assert_eq!(reply, Reply::Rejected(Rejection::BadFounders));
+        let reply = unformed.execute(1, 1, form(founders));
+        assert_eq!(reply, Reply::Rejected(Rejection::InvalidFounders));
     }
 }
 
 #[test]
-fn a_retry_gets_the_first_answer_and_changes_nothing() {
-    let mut cluster = Cluster::formed();
-    let request = cluster.request(1, 1, vec![claim("c", None), route("a")]);
+fn retry_returns_original_replies_and_changes_nothing() {
+    let mut cluster = TestCluster::formed();
+    let request = cluster.request(1, 1, vec![claim("c", None), add_route("a")]);
     let first = cluster.apply(vec![request.clone()]);
     let digest = cluster.state.digest();
     let retried = cluster.apply(vec![request.clone(), request.clone()]);
@@ -87,8 +93,8 @@ fn a_retry_gets_the_first_answer_and_changes_nothing() {
     assert!(retried.changes.is_empty());
     assert_eq!(cluster.state.digest(), digest);
 
-    // Once the node has moved on, an old request that arrives late is refused.
-    cluster.one(1, 1, route("b"));
+    // After a newer request from the node, a delayed old one is rejected.
+    cluster.execute(1, 1, add_route("b"));
     let late = cluster.apply(vec![request]);
     assert!(matches!(
         late.outcomes[0],
@@ -97,92 +103,103 @@ fn a_retry_gets_the_first_answer_and_changes_nothing() {
 }
 
 #[test]
-fn a_retry_is_answered_after_its_life_was_declared_over() {
-    let mut cluster = Cluster::formed();
+fn retry_returns_original_replies_after_member_down() {
+    let mut cluster = TestCluster::formed();
     let request = cluster.request(2, 1, vec![claim("c", None)]);
     let first = cluster.apply(vec![request.clone()]);
-    cluster.one(1, 1, down(2, 1));
+    cluster.execute(1, 1, member_down(2, 1));
     let retried = cluster.apply(vec![request]);
     assert_eq!(retried.outcomes, first.outcomes);
     assert_eq!(cluster.owner_of("c"), None);
 }
 
 #[test]
-fn a_life_that_fails_to_begin_does_not_open_the_last_one_to_repeats() {
-    let mut cluster = Cluster::formed();
+fn rejected_member_up_preserves_deduplication_state() {
+    let mut cluster = TestCluster::formed();
     let request = cluster.request(2, 1, vec![claim("c", None)]);
     let first = cluster.apply(vec![request.clone()]);
-    let refused = Command::MemberUp {
+    let oversized_member_up = Command::MemberUp {
         incarnation: Incarnation::new(2),
         addresses: vec![],
         version: "v".repeat(limits::MAX_VERSION_BYTES + 1),
     };
-    let refused = cluster.one(2, 2, refused);
-    assert!(matches!(
-        refused,
-        Reply::Rejected(Rejection::TooLarge { .. })
-    ));
-    let repeated = cluster.apply(vec![request]);
-    assert_eq!(repeated.outcomes, first.outcomes);
+    let reply = cluster.execute(2, 2, oversized_member_up);
+    assert!(matches!(reply, Reply::Rejected(Rejection::TooLarge { .. })));
+    let retried = cluster.apply(vec![request]);
+    assert_eq!(retried.outcomes, first.outcomes);
 }
 
 #[test]
-fn claims_are_compared_and_released_by_their_holder() {
-    let mut cluster = Cluster::formed();
-    let Reply::Claimed { epoch } = cluster.one(1, 1, claim("c", None)) else {
-        panic!("the first claim is granted");
+fn claim_and_release_require_current_epoch() {
+    let mut cluster = TestCluster::formed();
+    let Reply::Claimed { epoch } = cluster.execute(1, 1, claim("c", None)) else {
+        panic!("the first claim should succeed");
     };
-    let held = epoch.revision().get();
-    let lost = Reply::Rejected(Rejection::ClaimLost {
+    let first_epoch = epoch.revision().get();
+    let claim_lost = Reply::Rejected(Rejection::ClaimLost {
         current: Some(epoch),
     });
-    assert_eq!(cluster.one(2, 1, claim("c", None)), lost);
-    assert_eq!(cluster.one(2, 1, claim("c", Some(held - 1))), lost);
-    assert_eq!(cluster.owner_of("c"), Some((1, held)));
+    assert_eq!(cluster.execute(2, 1, claim("c", None)), claim_lost);
+    assert_eq!(
+        cluster.execute(2, 1, claim("c", Some(first_epoch - 1))),
+        claim_lost
+    );
+    assert_eq!(cluster.owner_of("c"), Some((1, first_epoch)));
 
-    let Reply::Claimed { epoch: taken } = cluster.one(2, 1, claim("c", Some(held))) else {
-        panic!("the take-over is granted");
+    let Reply::Claimed {
+        epoch: takeover_epoch,
+    } = cluster.execute(2, 1, claim("c", Some(first_epoch)))
+    else {
+        panic!("the takeover should succeed");
     };
-    assert!(taken > epoch);
+    assert!(takeover_epoch > epoch);
     let release = |epoch| Command::Release {
         client: client("c"),
         epoch,
     };
     assert!(matches!(
-        cluster.one(1, 1, release(epoch)),
+        cluster.execute(1, 1, release(epoch)),
         Reply::Rejected(Rejection::ClaimLost { .. })
     ));
-    assert_eq!(cluster.one(2, 1, release(taken)), Reply::Done);
+    assert_eq!(cluster.execute(2, 1, release(takeover_epoch)), Reply::Done);
     assert_eq!(cluster.owner_of("c"), None);
 }
 
 #[test]
-fn two_claims_in_one_entry_grant_one() {
-    let mut cluster = Cluster::formed();
-    let now = cluster.state.revision().next().get();
+fn only_first_of_two_claims_in_one_entry_succeeds() {
+    let mut cluster = TestCluster::formed();
+    let entry_revision = cluster.state.revision().next().get();
     let first = cluster.request(1, 1, vec![claim("c", None)]);
-    // The other node even guesses the epoch that the first is about to get.
-    let second = cluster.request(2, 1, vec![claim("c", None), claim("c", Some(now))]);
+    // The second node fails even if it guesses the epoch that the first is about to get.
+    let second = cluster.request(
+        2,
+        1,
+        vec![claim("c", None), claim("c", Some(entry_revision))],
+    );
     let applied = cluster.apply(vec![first, second]);
     let replies = applied.outcomes[1].as_ref().unwrap();
     assert!(
         replies
             .replies
             .iter()
-            .all(|r| matches!(r, Reply::Rejected(_)))
+            .all(|reply| matches!(reply, Reply::Rejected(_)))
     );
-    assert_eq!(cluster.owner_of("c"), Some((1, now)));
+    assert_eq!(cluster.owner_of("c"), Some((1, entry_revision)));
 }
 
 #[test]
-fn a_node_that_is_down_loses_what_it_held_and_its_voice() {
-    let mut cluster = Cluster::formed();
+fn down_node_loses_routes_and_claims_and_is_fenced() {
+    let mut cluster = TestCluster::formed();
     cluster
-        .outcome(2, 1, vec![route("a"), route("b/#"), claim("c", None)])
+        .submit(
+            2,
+            1,
+            vec![add_route("a"), add_route("b/#"), claim("c", None)],
+        )
         .unwrap();
-    cluster.one(1, 1, route("a"));
+    cluster.execute(1, 1, add_route("a"));
     cluster.time = 5_000;
-    let request = cluster.request(1, 1, vec![down(2, 1)]);
+    let request = cluster.request(1, 1, vec![member_down(2, 1)]);
     let applied = cluster.apply(vec![request]);
     let node = NodeId::new(2);
     assert_eq!(applied.changes[0], Change::RoutesDropped { node });
@@ -193,234 +210,259 @@ fn a_node_that_is_down_loses_what_it_held_and_its_voice() {
     assert_eq!(liveness, Liveness::Down { since });
 
     assert!(matches!(
-        cluster.outcome(2, 1, vec![route("a")]),
+        cluster.submit(2, 1, vec![add_route("a")]),
         Err(RequestRejection::Down { .. })
     ));
     assert!(matches!(
-        cluster.outcome(2, 2, vec![route("a"), up(2)]),
-        Err(RequestRejection::NotAnnounced { .. })
+        cluster.submit(2, 2, vec![add_route("a"), member_up(2)]),
+        Err(RequestRejection::NotRegistered { .. })
     ));
-    let back = cluster.outcome(2, 2, vec![up(2), route("a")]).unwrap();
-    assert_eq!(back.replies, [Reply::Done, Reply::Done]);
+    let rejoined = cluster
+        .submit(2, 2, vec![member_up(2), add_route("a")])
+        .unwrap();
+    assert_eq!(rejoined.replies, [Reply::Done, Reply::Done]);
     assert!(matches!(
-        cluster.outcome(2, 1, vec![route("b")]),
+        cluster.submit(2, 1, vec![add_route("b")]),
         Err(RequestRejection::OldIncarnation { .. })
     ));
-    // A late word about the first life does not hurt the second.
+    // A delayed `MemberDown` for the first incarnation does not affect the second.
     assert!(matches!(
-        cluster.one(1, 1, down(2, 1)),
-        Reply::Rejected(Rejection::OtherIncarnation { .. })
+        cluster.execute(1, 1, member_down(2, 1)),
+        Reply::Rejected(Rejection::IncarnationMismatch { .. })
     ));
     assert!(cluster.state.view().member(node).unwrap().is_up());
 }
 
 #[test]
-fn a_new_life_drops_what_the_old_one_left() {
-    let mut cluster = Cluster::formed();
+fn new_incarnation_drops_old_routes_and_claims() {
+    let mut cluster = TestCluster::formed();
     cluster
-        .outcome(2, 1, vec![route("old"), claim("c", None)])
+        .submit(2, 1, vec![add_route("old"), claim("c", None)])
         .unwrap();
-    cluster.outcome(2, 2, vec![up(2), route("new")]).unwrap();
+    cluster
+        .submit(2, 2, vec![member_up(2), add_route("new")])
+        .unwrap();
     let view = cluster.state.view();
     assert!(view.has_route(NodeId::new(2), &filter("new")));
     assert!(!view.has_route(NodeId::new(2), &filter("old")));
     assert_eq!(cluster.owner_of("c"), None);
-    // A request cannot announce a life other than its own.
+    // A request cannot register an incarnation other than its own.
     assert!(matches!(
-        cluster.one(2, 2, up(9)),
-        Reply::Rejected(Rejection::OtherIncarnation { .. })
+        cluster.execute(2, 2, member_up(9)),
+        Reply::Rejected(Rejection::IncarnationMismatch { .. })
     ));
 }
 
 #[test]
-fn what_follows_the_end_of_the_senders_life_is_void() {
-    let mut cluster = Cluster::formed();
-    let replies = cluster.outcome(2, 1, vec![down(2, 1), route("a"), claim("c", None)]);
+fn commands_after_own_member_down_are_rejected() {
+    let mut cluster = TestCluster::formed();
+    let replies = cluster.submit(
+        2,
+        1,
+        vec![member_down(2, 1), add_route("a"), claim("c", None)],
+    );
     let node = NodeId::new(2);
-    let void = Reply::Rejected(Rejection::NotAMember { node });
-    assert_eq!(replies.unwrap().replies, [Reply::Done, void.clone(), void]);
+    let rejected = Reply::Rejected(Rejection::NotAMember { node });
+    assert_eq!(
+        replies.unwrap().replies,
+        [Reply::Done, rejected.clone(), rejected]
+    );
 }
 
 #[test]
-fn a_removed_node_is_entombed() {
-    let mut cluster = Cluster::formed();
-    cluster.one(2, 1, route("a"));
+fn removed_node_cannot_rejoin() {
+    let mut cluster = TestCluster::formed();
+    cluster.execute(2, 1, add_route("a"));
     let node = NodeId::new(2);
     assert_eq!(
-        cluster.one(1, 1, Command::RemoveMember { node }),
+        cluster.execute(1, 1, Command::RemoveMember { node }),
         Reply::Done
     );
     assert_eq!(cluster.state.view().route_count(), 0);
-    for life in [1, 2] {
+    for incarnation in [1, 2] {
         assert_eq!(
-            cluster.outcome(2, life, vec![up(life)]),
-            Err(RequestRejection::Entombed { node })
+            cluster.submit(2, incarnation, vec![member_up(incarnation)]),
+            Err(RequestRejection::Removed { node })
         );
     }
-    let back = join(candidate(2, "core2@h"));
+    let rejoin = join(candidate(2, "core2@h"));
     assert_eq!(
-        cluster.one(1, 1, back),
-        Reply::Rejected(Rejection::Join(JoinRefusal::Entombed { node }))
+        cluster.execute(1, 1, rejoin),
+        Reply::Rejected(Rejection::Join(JoinRefusal::Removed { node }))
     );
-    // The name is free again, for another identity.
-    let other = join(candidate(3, "core2@h"));
-    assert_eq!(cluster.one(1, 1, other), Reply::Done);
+    // The name can be reused under a different node ID.
+    let join_with_new_id = join(candidate(3, "core2@h"));
+    assert_eq!(cluster.execute(1, 1, join_with_new_id), Reply::Done);
     assert!(!cluster.state.view().member(NodeId::new(3)).unwrap().is_up());
 }
 
 #[test]
-fn the_last_core_stays() {
-    let mut cluster = Cluster::formed();
+fn last_core_cannot_be_removed() {
+    let mut cluster = TestCluster::formed();
     let remove = |id| Command::RemoveMember {
         node: NodeId::new(id),
     };
-    assert_eq!(cluster.one(1, 1, remove(2)), Reply::Done);
+    assert_eq!(cluster.execute(1, 1, remove(2)), Reply::Done);
     assert_eq!(
-        cluster.one(1, 1, remove(1)),
+        cluster.execute(1, 1, remove(1)),
         Reply::Rejected(Rejection::LastCore)
     );
 }
 
 #[test]
-fn retained_messages_keep_to_their_bound() {
-    let mut cluster = Cluster::formed();
+fn retained_size_is_limited_and_accounted() {
+    let mut cluster = TestCluster::formed();
     let too_long = retain("t", limits::MAX_RETAINED_PAYLOAD_BYTES + 1);
     assert!(matches!(
-        cluster.one(1, 1, too_long),
+        cluster.execute(1, 1, too_long),
         Reply::Rejected(Rejection::TooLarge { .. })
     ));
-    cluster.one(1, 1, retain("t", 100));
-    cluster.one(1, 1, retain("t", 10));
+    cluster.execute(1, 1, retain("t", 100));
+    cluster.execute(1, 1, retain("t", 10));
     let topic = TopicName::new("t").unwrap();
     let retained = cluster.state.view().retained(&topic).unwrap();
     assert_eq!(retained.revision, cluster.state.revision());
-    let weight = retained.weight(&topic);
-    assert!((11..200).contains(&weight), "{weight}");
-    assert_eq!(cluster.state.view().retained_bytes(), weight);
-    cluster.one(1, 1, Command::ClearRetained { topic });
+    let size = retained.size(&topic);
+    assert!((11..200).contains(&size), "{size}");
+    assert_eq!(cluster.state.view().retained_bytes(), size);
+    cluster.execute(1, 1, Command::ClearRetained { topic });
     assert_eq!(cluster.state.view().retained_bytes(), 0);
 }
 
-/// The bound is the proposer's; what is there already is not touched.
+/// Each command carries its own quota. A lower quota does not evict existing messages.
 #[test]
-fn retained_messages_keep_to_the_bound_of_who_proposes_them() {
-    let mut cluster = Cluster::formed();
+fn retain_enforces_quota_of_command() {
+    let mut cluster = TestCluster::formed();
     let mut propose = |topic: &str, size: usize, messages: u32, bytes: u64| {
         let Command::Retain { topic, message, .. } = retain(topic, size) else {
             unreachable!()
         };
-        let within = RetainedQuota { messages, bytes };
+        let quota = RetainedQuota { messages, bytes };
         let command = Command::Retain {
             topic,
             message,
-            within,
+            quota,
         };
-        match cluster.one(1, 1, command) {
+        match cluster.execute(1, 1, command) {
             Reply::Done => None,
-            Reply::Rejected(Rejection::TooLarge { what, limit }) => Some((what, limit)),
+            Reply::Rejected(Rejection::TooLarge { kind, limit }) => Some((kind, limit)),
             other => panic!("{other:?}"),
         }
     };
-    // A topic of one letter and 35 bytes weigh 100.
+    // A one-letter topic with a 35-byte payload is charged 100 bytes.
     assert_eq!(propose("a", 35, 2, 300), None);
     assert_eq!(propose("b", 35, 2, 300), None);
     let too_many = Some((CommandLimit::RetainedMessages, 2));
     assert_eq!(propose("c", 0, 2, 300), too_many);
-    // One in the place of another.
+    // Replacing a message is allowed at the count limit.
     assert_eq!(propose("a", 135, 2, 300), None);
-    let too_much = Some((CommandLimit::RetainedTotal, 300));
-    assert_eq!(propose("a", 136, 2, 300), too_much);
-    assert_eq!(propose("c", 0, 3, 300), too_much);
+    let too_large = Some((CommandLimit::RetainedTotal, 300));
+    assert_eq!(propose("a", 136, 2, 300), too_large);
+    assert_eq!(propose("c", 0, 3, 300), too_large);
     assert_eq!(propose("b", 0, 0, 300), None);
     assert_eq!(propose("c", 0, 3, 330), None);
     assert_eq!(cluster.state.view().retained_count(), 3);
 }
 
-/// They go with whatever comes next, and not before everybody's clock says so.
-/// Whoever follows the cluster is told of each entry at once.
+/// The changes of an entry are streamed to other nodes, so their size must be bounded. The
+/// remaining expired messages are removed by the next entry.
 #[test]
-fn one_entry_removes_no_more_than_can_be_told() {
+fn expired_retained_removal_is_bounded_per_entry() {
     const MESSAGES: usize = 20;
-    let mut cluster = Cluster::formed();
+    let mut cluster = TestCluster::formed();
     for number in 0..MESSAGES {
         let mut command = retain(&format!("{number:02}{}", "x".repeat(65_000)), 1);
         if let Command::Retain { message, .. } = &mut command {
             message.expires = Some(Timestamp::new(5_000));
         }
-        assert_eq!(cluster.one(1, 1, command), Reply::Done);
+        assert_eq!(cluster.execute(1, 1, command), Reply::Done);
     }
-    cluster.time = 5_001 + EXPIRED_KEPT_MS;
+    cluster.time = 5_001 + RETAINED_EXPIRY_GRACE_MS;
     let removed = cluster.apply(Vec::new()).changes.len();
     assert!((16..18).contains(&removed), "{removed}");
     assert_eq!(cluster.apply(Vec::new()).changes.len(), MESSAGES - removed);
 }
 
 #[test]
-fn retained_messages_that_have_expired_are_removed_in_the_end() {
-    let mut cluster = Cluster::formed();
+fn expired_retained_messages_are_removed_after_grace_period() {
+    let mut cluster = TestCluster::formed();
+    // Retains a message at `time` and returns the concatenated topics that are then retained.
     let mut retain_until = |topic: &str, expires: Option<u64>, time: u64| {
         let Command::Retain {
             topic,
             mut message,
-            within,
+            quota,
         } = retain(topic, 10)
         else {
             unreachable!()
         };
         message.expires = expires.map(Timestamp::new);
         cluster.time = time;
-        cluster.one(
+        cluster.execute(
             1,
             1,
             Command::Retain {
                 topic,
                 message,
-                within,
+                quota,
             },
         );
         let topics = ["a", "b", "c", "d", "e"].map(|topic| TopicName::new(topic).unwrap());
         let view = cluster.state.view();
-        let held = topics.iter().filter(|topic| view.retained(topic).is_some());
-        held.map(|topic| topic.as_str().to_owned())
+        let present = topics.iter().filter(|topic| view.retained(topic).is_some());
+        present
+            .map(|topic| topic.as_str().to_owned())
             .collect::<String>()
     };
     assert_eq!(retain_until("a", Some(5_000), 1_000), "a");
     assert_eq!(retain_until("b", Some(6_000), 1_000), "ab");
-    // Published again, it is good for longer.
+    // Republishing extends the expiry.
     assert_eq!(retain_until("a", Some(9_000), 2_000), "ab");
-    // Or, in the same moment, for as long.
+    // Republishing with the same expiry time must not lose track of the expiry.
     assert_eq!(retain_until("b", Some(6_000), 2_000), "ab");
-    assert_eq!(retain_until("c", None, 6_000 + EXPIRED_KEPT_MS), "abc");
-    assert_eq!(retain_until("d", None, 6_001 + EXPIRED_KEPT_MS), "acd");
-    assert_eq!(retain_until("a", None, 9_000 + EXPIRED_KEPT_MS), "acd");
-    assert_eq!(retain_until("e", None, 9_001 + EXPIRED_KEPT_MS), "acde");
+    assert_eq!(
+        retain_until("c", None, 6_000 + RETAINED_EXPIRY_GRACE_MS),
+        "abc"
+    );
+    assert_eq!(
+        retain_until("d", None, 6_001 + RETAINED_EXPIRY_GRACE_MS),
+        "acd"
+    );
+    assert_eq!(
+        retain_until("a", None, 9_000 + RETAINED_EXPIRY_GRACE_MS),
+        "acd"
+    );
+    assert_eq!(
+        retain_until("e", None, 9_001 + RETAINED_EXPIRY_GRACE_MS),
+        "acde"
+    );
 }
 
-/// What costs memory counts, also where the message itself is empty.
+/// Topics use memory too, so they count even if the payload is empty.
 #[test]
-fn long_topics_of_empty_messages_weigh_something() {
-    let mut cluster = Cluster::formed();
+fn topic_length_counts_towards_retained_bytes() {
+    let mut cluster = TestCluster::formed();
     for number in 0..10 {
         let topic = format!("{}/{number}", "t".repeat(60_000));
-        cluster.one(1, 1, retain(&topic, 0));
+        cluster.execute(1, 1, retain(&topic, 0));
     }
     assert!(cluster.state.view().retained_bytes() > 600_000);
 }
 
 #[test]
-fn absurd_sizes_are_typed_errors_that_change_nothing() {
-    let mut cluster = Cluster::formed();
+fn oversized_input_is_rejected_without_changes() {
+    let mut cluster = TestCluster::formed();
     let digest = cluster.state.view().digest();
     for (key, value) in [
         ("k".repeat(limits::MAX_SETTING_KEY_BYTES + 1), String::new()),
         ("k".into(), "v".repeat(limits::MAX_SETTING_VALUE_BYTES + 1)),
     ] {
-        let reply = cluster.one(1, 1, Command::SetSetting { key, value });
+        let reply = cluster.execute(1, 1, Command::SetSetting { key, value });
         assert!(matches!(reply, Reply::Rejected(Rejection::TooLarge { .. })));
     }
-    let many = vec![route("a"); MAX_COMMANDS + 1];
+    let too_many_commands = vec![add_route("a"); MAX_COMMANDS + 1];
     assert!(matches!(
-        cluster.outcome(1, 1, many),
+        cluster.submit(1, 1, too_many_commands),
         Err(RequestRejection::TooManyCommands { .. })
     ));
     assert_eq!(cluster.state.view().digest(), digest);
@@ -428,40 +470,40 @@ fn absurd_sizes_are_typed_errors_that_change_nothing() {
 
 #[test]
 fn time_never_goes_back() {
-    let mut cluster = Cluster::formed();
+    let mut cluster = TestCluster::formed();
     cluster.time = 9_000;
-    cluster.one(1, 1, route("a"));
+    cluster.execute(1, 1, add_route("a"));
     cluster.time = 3_000;
-    cluster.one(1, 1, route("b"));
+    cluster.execute(1, 1, add_route("b"));
     assert_eq!(cluster.state.time(), Timestamp::new(9_000));
 }
 
 #[test]
 #[should_panic(expected = "cannot follow")]
-fn an_entry_that_was_applied_before_is_a_broken_invariant() {
-    let mut cluster = Cluster::formed();
+fn reapplying_an_entry_panics() {
+    let mut cluster = TestCluster::formed();
     cluster.state.skip(Revision::new(1));
 }
 
 #[test]
-fn cached_targets_follow_the_routes() {
-    let mut cluster = Cluster::formed();
+fn cached_targets_track_route_changes() {
+    let mut cluster = TestCluster::formed();
     let topic = TopicName::new("a/b").unwrap();
     let mut cache = MatchCache::new(16);
-    let mut nodes = |cluster: &Cluster| -> Vec<u64> {
+    let mut target_nodes = |cluster: &TestCluster| -> Vec<u64> {
         let view = cluster.state.view();
-        let found = view.cached_targets(topic.as_str(), &mut cache, |target| match target {
+        let targets = view.cached_targets(topic.as_str(), &mut cache, |target| match target {
             Target::Node(node) => node.get(),
-            Target::Reader(_) | Target::Log | Target::Group { .. } => 0,
+            Target::LogReader(_) | Target::Log | Target::Group { .. } => 0,
         });
-        found.to_vec()
+        targets.to_vec()
     };
-    assert!(nodes(&cluster).is_empty());
-    cluster.one(1, 1, route("a/+"));
-    assert_eq!(nodes(&cluster), [1]);
-    cluster.one(1, 1, route("x"));
-    assert_eq!(nodes(&cluster), [1]);
+    assert!(target_nodes(&cluster).is_empty());
+    cluster.execute(1, 1, add_route("a/+"));
+    assert_eq!(target_nodes(&cluster), [1]);
+    cluster.execute(1, 1, add_route("x"));
+    assert_eq!(target_nodes(&cluster), [1]);
     let filter = TopicFilter::new("a/+").unwrap();
-    cluster.one(1, 1, Command::RemoveRoute { filter });
-    assert!(nodes(&cluster).is_empty());
+    cluster.execute(1, 1, Command::RemoveRoute { filter });
+    assert!(target_nodes(&cluster).is_empty());
 }

@@ -1,7 +1,8 @@
-//! The streamed part of the cluster state: all that a replicant knows.
+//! The cluster view: members, routes, retained messages, bans and settings. It is the part of the
+//! cluster state that cores (Raft members) stream to replicants (all other nodes).
 //!
-//! A view is changed by [`ClusterView::fold`] alone, on cores and replicants
-//! alike. So a replicant that folded every change has what the core has.
+//! On both kinds of node, only [`ClusterView::apply_change`] modifies the tables, so a replicant
+//! that has applied every change has the same view as its core.
 
 use std::ops;
 use std::sync::OnceLock;
@@ -16,7 +17,7 @@ use crate::retained::totals::RetainedTotals;
 use crate::retained::{self, Retained, RetainedQuota};
 use crate::routing::route_index::{RouteIndex, Target};
 use crate::routing::route_list::RouteList;
-use crate::routing::route_table::{RouteTable, route_weight};
+use crate::routing::route_table::{RouteTable, route_bytes};
 use crate::state::change::Change;
 use crate::state::digest::RowHasher;
 use crate::state::reply::CommandLimit;
@@ -26,9 +27,10 @@ use crate::topic::filter::TopicFilter;
 use crate::topic::index::MatchCache;
 use crate::topic::name::TopicName;
 
+/// Digest tag of the cluster's identity; distinct from the tags of all tables.
 const CLUSTER_TAG: u8 = 0;
-/// Dropped routes that are removed from the index each time the view advances.
-const SWEPT_ROUTES: usize = 512;
+/// How many dropped routes are freed from the index each time the revision advances.
+const SWEEP_BATCH_SIZE: usize = 512;
 
 #[derive(Debug)]
 pub struct ClusterView {
@@ -36,21 +38,23 @@ pub struct ClusterView {
     /// Built on the first lookup or persistent subscription. It takes more memory than the
     /// routes themselves, and a node without clients may never need it.
     route_index: OnceLock<RouteIndex>,
-    /// Of the last entry that is in it.
+    /// The last Raft entry whose changes have all been applied.
     revision: Revision,
-    /// Whose routes are not in it: that node knows its own subscribers.
-    own: Option<NodeId>,
-    /// Nobody publishes here, so it is of no interest what the log has to keep.
-    is_without_log: bool,
+    /// The node that holds this view. Its routes are not indexed, since it matches its own
+    /// subscribers itself.
+    local_node: Option<NodeId>,
+    /// Whether the message log's routes are left out of the index, because no client publishes on
+    /// this node.
+    excludes_log_routes: bool,
     hash_seed: u64,
     retained_totals: RetainedTotals,
-    /// Members that are no cores.
-    replicants: usize,
-    /// Counts the changes of members.
-    member_changes: u64,
+    /// The number of members that are not cores.
+    replicant_count: usize,
+    /// Incremented on every change to the members table.
+    members_version: u64,
 }
 
-/// The part of a view that is data; the rest is derived from it.
+/// The replicated rows of a view. Everything else is derived from them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ViewTables {
     pub(crate) cluster: Option<Cluster>,
@@ -62,105 +66,107 @@ pub(crate) struct ViewTables {
 }
 
 impl ClusterView {
-    /// An empty view. The seed keeps clients from choosing topics that collide
-    /// in the index; it never shows in what the view answers.
+    /// Creates an empty view. `hash_seed` prevents clients from choosing topics that collide in the
+    /// index; it does not affect results.
     pub fn new(hash_seed: u64) -> Self {
         Self::from_tables(ViewTables::default(), hash_seed)
     }
 
     pub(crate) fn from_tables(tables: ViewTables, hash_seed: u64) -> Self {
-        let retained_totals = RetainedTotals::of(tables.retained.iter());
-        let replicants = tables.replicants();
+        let retained_totals = RetainedTotals::from_rows(tables.retained.iter());
+        let replicant_count = tables.count_replicants();
         Self {
             tables,
             route_index: OnceLock::new(),
             revision: Revision::default(),
-            own: None,
-            is_without_log: false,
+            local_node: None,
+            excludes_log_routes: false,
             hash_seed,
             retained_totals,
-            replicants,
-            member_changes: 0,
+            replicant_count,
+            members_version: 0,
         }
     }
 
-    pub const fn own(&self) -> Option<NodeId> {
-        self.own
+    pub const fn local_node(&self) -> Option<NodeId> {
+        self.local_node
     }
 
-    /// From now on the view is asked for messages of this node: its own routes are no
-    /// targets of them.
-    pub fn set_own(&mut self, node: NodeId) {
-        self.own = Some(node);
+    /// Sets the node that holds this view, excluding its routes from topic lookups.
+    pub fn set_local_node(&mut self, node: NodeId) {
+        self.local_node = Some(node);
         self.route_index = OnceLock::new();
     }
 
-    pub const fn is_without_log(&self) -> bool {
-        self.is_without_log
+    pub const fn excludes_log_routes(&self) -> bool {
+        self.excludes_log_routes
     }
 
-    /// From now on the log is no target, which takes less memory.
-    pub fn leave_out_log(&mut self) {
-        self.is_without_log = true;
+    /// Excludes the message log's routes from topic lookups, which saves memory.
+    pub fn exclude_log_routes(&mut self) {
+        self.excludes_log_routes = true;
         self.route_index = OnceLock::new();
     }
 
-    /// Up to which entry all changes are in it.
+    /// The last Raft entry whose changes have all been applied.
     pub const fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// They are in it up to there.
+    /// Records that all changes up to `revision` have been applied.
     pub fn advance(&mut self, revision: Revision) {
         self.revision = revision;
         if let Some(index) = self.route_index.get_mut() {
-            index.sweep(SWEPT_ROUTES);
+            index.sweep(SWEEP_BATCH_SIZE);
         }
     }
 
-    /// Whether there is anything that the message log is to keep.
+    /// Whether any route directs messages to the message log.
     pub fn is_log_used(&self) -> bool {
         self.tables.routes_of(NodeId::LOG).next().is_some()
     }
 
-    /// Whether the index has routes of that holder.
-    fn is_target(&self, holder: NodeId) -> bool {
-        let own = self.own;
-        let is_own = own.is_some_and(|own| holder == own || holder == own.reader());
-        let is_left_out = self.is_without_log && holder == NodeId::LOG;
-        !is_own && !is_left_out
+    /// Whether routes of `holder` belong in the index.
+    fn is_indexed(&self, holder: NodeId) -> bool {
+        let local_node = self.local_node;
+        let is_local = local_node
+            .is_some_and(|local_node| holder == local_node || holder == local_node.reader());
+        let is_excluded_log = self.excludes_log_routes && holder == NodeId::LOG;
+        !is_local && !is_excluded_log
     }
 
-    pub fn fold(&mut self, change: &Change) {
-        let is_target = match change {
-            Change::RouteAdded { origin, .. } => self.is_target(origin.node),
+    pub fn apply_change(&mut self, change: &Change) {
+        let is_indexed = match change {
+            Change::RouteAdded { origin, .. } => self.is_indexed(origin.node),
             _ => false,
         };
         let tables = &mut self.tables;
         match change.clone() {
             Change::Formed(cluster) => tables.cluster = Some(cluster),
             Change::MemberSet(member) => {
-                self.member_changes += 1;
-                self.replicants += usize::from(!member.roles.is_core());
-                let before = tables.members.insert(member.id, member);
-                self.replicants -= before.map_or(0, |it| usize::from(!it.roles.is_core()));
+                self.members_version += 1;
+                self.replicant_count += usize::from(!member.roles.is_core());
+                let previous = tables.members.insert(member.id, member);
+                self.replicant_count -=
+                    previous.map_or(0, |member| usize::from(!member.roles.is_core()));
             }
             Change::MemberRemoved { node } => {
-                self.member_changes += 1;
-                let before = tables.members.remove(&node);
-                self.replicants -= before.map_or(0, |it| usize::from(!it.roles.is_core()));
+                self.members_version += 1;
+                let previous = tables.members.remove(&node);
+                self.replicant_count -=
+                    previous.map_or(0, |member| usize::from(!member.roles.is_core()));
             }
             Change::RouteAdded { origin, filter } => {
                 let node = origin.node;
                 if let Some(index) = self.route_index.get_mut()
-                    && is_target
+                    && is_indexed
                 {
                     index.insert(&filter, node);
                 }
                 tables
                     .routes
                     .insert(RouteKey { node, filter }, origin.incarnation);
-                if is_target && !node.is_member() {
+                if is_indexed && !node.is_real_node() {
                     // Message log traffic will need the index. Building it later in one go
                     // would hold the lock for as long as there are routes to insert.
                     self.route_index();
@@ -174,9 +180,10 @@ impl ClusterView {
             }
             Change::RoutesDropped { node } => self.drop_routes(node),
             Change::RetainedSet { topic, retained } => {
-                // The old one first: both may expire at the same moment.
-                if let Some(before) = tables.retained.get(&topic) {
-                    self.retained_totals.remove(&topic, before);
+                // Remove the old message first: both may have the same expiry time, and thus the
+                // same key in the expiry index.
+                if let Some(previous) = tables.retained.get(&topic) {
+                    self.retained_totals.remove(&topic, previous);
                 }
                 self.retained_totals.add(&topic, &retained);
                 tables.retained.insert(topic, retained);
@@ -221,17 +228,17 @@ impl ClusterView {
         self.tables.members.iter().map(|(_, member)| member)
     }
 
-    /// Another number for other members, as long as it is one view.
-    pub const fn member_changes(&self) -> u64 {
-        self.member_changes
+    /// A counter that changes whenever the members do. Only comparable within one view instance.
+    pub const fn members_version(&self) -> u64 {
+        self.members_version
     }
 
-    /// Whether anybody has to be told of changes.
+    /// Whether any member is not a core and therefore needs the stream of changes.
     pub const fn has_replicants(&self) -> bool {
-        self.replicants > 0
+        self.replicant_count > 0
     }
 
-    /// In order of node, then filter.
+    /// All routes, ordered by node and then by filter.
     pub fn routes(&self) -> impl Iterator<Item = (NodeId, &TopicFilter, Incarnation)> {
         self.tables
             .routes
@@ -243,9 +250,9 @@ impl ClusterView {
         self.tables.routes.len()
     }
 
-    /// Whether one more route keeps to the cluster's bound.
-    pub(crate) fn has_room_for(&self, filter: &TopicFilter) -> bool {
-        self.tables.routes.bytes() + route_weight(filter) <= MAX_ROUTE_BYTES
+    /// Whether a route for `filter` fits within the cluster's limit on total route size.
+    pub(crate) fn has_capacity_for_route(&self, filter: &TopicFilter) -> bool {
+        self.tables.routes.bytes() + route_bytes(filter) <= MAX_ROUTE_BYTES
     }
 
     pub fn has_route(&self, node: NodeId, filter: &TopicFilter) -> bool {
@@ -253,65 +260,64 @@ impl ClusterView {
         self.tables.routes.contains(&RouteKey { node, filter })
     }
 
-    /// Says for every filter that matches who gets the message. A node may be
-    /// named more than once, when several of its filters match.
-    pub fn for_each_target(&self, topic: &TopicName, found: impl FnMut(Target<'_>)) {
-        self.route_index().for_each_target(topic.as_str(), found);
+    /// Calls `visit` with the targets of every filter that matches `topic`. A node is visited once
+    /// per matching filter.
+    pub fn for_each_target(&self, topic: &TopicName, visit: impl FnMut(Target<'_>)) {
+        self.route_index().for_each_target(topic.as_str(), visit);
     }
 
-    /// The same from memory, as long as no filter that matches came or went:
-    /// what `make` made of each target the first time.
+    /// Like `for_each_target`, but caches the results of `map_target` until a matching route
+    /// changes.
     pub fn cached_targets<'cache, R>(
         &self,
         topic: &str,
         cache: &'cache mut MatchCache<R>,
-        make: impl FnMut(Target<'_>) -> R,
+        map_target: impl FnMut(Target<'_>) -> R,
     ) -> &'cache [R] {
-        self.route_index().cached_targets(topic, cache, make)
+        self.route_index().cached_targets(topic, cache, map_target)
     }
 
     pub fn retained(&self, topic: &TopicName) -> Option<&Retained> {
         self.tables.retained.get(topic)
     }
 
-    /// Calls `found` for each retained message whose topic matches and lies after
-    /// `after`, in the order of topics, for as long as it says true and no more than
-    /// `limit` topics have been looked at, those that do not match too.
+    /// Calls `visit` for each retained message after `after` that matches `filter`, in topic order.
+    /// Stops when `visit` returns `false` or `limit` topics have been examined, matching or not.
     pub fn for_each_retained(
         &self,
         filter: &TopicFilter,
         after: Option<&TopicName>,
         limit: usize,
-        found: impl FnMut(&TopicName, &Retained) -> bool,
+        visit: impl FnMut(&TopicName, &Retained) -> bool,
     ) -> ScanResult {
-        scan::scan(&self.tables.retained, filter, after, limit, found)
+        scan::scan(&self.tables.retained, filter, after, limit, visit)
     }
 
     pub fn retained_count(&self) -> usize {
         self.tables.retained.len()
     }
 
-    /// Whether one more retained message keeps to the bound, or which part of it it does
-    /// not keep to.
+    /// Checks whether `message` can be retained within `quota`. On failure, returns the exceeded
+    /// limit and its value.
     pub fn check_retained(
         &self,
         topic: &TopicName,
         message: &retained::Message,
-        within: RetainedQuota,
+        quota: RetainedQuota,
     ) -> Result<(), (CommandLimit, u64)> {
         if message.bytes() > MAX_RETAINED_PAYLOAD_BYTES {
             let limit = MAX_RETAINED_PAYLOAD_BYTES as u64;
             return Err((CommandLimit::RetainedMessage, limit));
         }
-        let replaced = self.retained(topic).map(|old| old.weight(topic));
-        let messages = u64::from(within.messages);
-        if replaced.is_none() && self.retained_count() as u64 >= messages {
-            return Err((CommandLimit::RetainedMessages, messages));
+        let replaced_bytes = self.retained(topic).map(|old| old.size(topic));
+        let max_messages = u64::from(quota.messages);
+        if replaced_bytes.is_none() && self.retained_count() as u64 >= max_messages {
+            return Err((CommandLimit::RetainedMessages, max_messages));
         }
-        let bytes = within.bytes.min(MAX_RETAINED_BYTES);
-        let rest = self.retained_bytes() - replaced.unwrap_or(0);
-        if rest + retained::row_weight(topic, message) > bytes {
-            return Err((CommandLimit::RetainedTotal, bytes));
+        let max_bytes = quota.bytes.min(MAX_RETAINED_BYTES);
+        let other_bytes = self.retained_bytes() - replaced_bytes.unwrap_or(0);
+        if other_bytes + retained::row_size(topic, message) > max_bytes {
+            return Err((CommandLimit::RetainedTotal, max_bytes));
         }
         Ok(())
     }
@@ -320,10 +326,10 @@ impl ClusterView {
         self.retained_totals.bytes()
     }
 
-    /// Those that expired before that, the oldest first. They are there until an entry of
-    /// the log has them removed.
-    pub fn retained_expired_before(&self, moment: Timestamp) -> impl Iterator<Item = &TopicName> {
-        self.retained_totals.expired_before(moment)
+    /// The topics of retained messages that expired before `cutoff`, oldest first. They stay in the
+    /// view until a Raft entry removes them.
+    pub fn retained_expired_before(&self, cutoff: Timestamp) -> impl Iterator<Item = &TopicName> {
+        self.retained_totals.expired_before(cutoff)
     }
 
     pub fn ban(&self, subject: &BanSubject) -> Option<&Ban> {
@@ -334,7 +340,7 @@ impl ClusterView {
         self.tables.bans.iter().map(|(subject, _)| subject)
     }
 
-    /// With what is said of them, from that one on.
+    /// Iterates over the bans in order, starting at `subject`.
     pub fn bans_from(
         &self,
         subject: Option<&BanSubject>,
@@ -344,7 +350,7 @@ impl ClusterView {
         self.tables.bans.range((from, ops::Bound::Unbounded))
     }
 
-    /// The routes of this moment, to be looked through without holding up the view.
+    /// A point-in-time copy of the routes that can be scanned without locking the view.
     pub fn route_list(&self) -> RouteList {
         RouteList::new(self.tables.routes.clone())
     }
@@ -360,9 +366,9 @@ impl ClusterView {
             .map(String::as_str)
     }
 
-    /// The rest of the keys that begin like that. There are few settings, and it is asked for
-    /// each message.
-    pub(crate) fn settings_under(&self, prefix: &str) -> impl Iterator<Item = &str> {
+    /// The setting keys that start with `prefix`, with the prefix removed. This is called for every
+    /// message; a linear scan is cheap because there are few settings.
+    pub(crate) fn setting_suffixes(&self, prefix: &str) -> impl Iterator<Item = &str> {
         let settings = self.tables.settings.iter();
         settings.filter_map(move |(key, _)| key.strip_prefix(prefix))
     }
@@ -371,38 +377,39 @@ impl ClusterView {
         self.tables.settings.len()
     }
 
-    /// Equal on every node that holds the same view, however it got it.
+    /// A hash of the tables, equal on all nodes with the same view, whether it was built from
+    /// changes or from a snapshot.
     pub fn digest(&self) -> Digest {
         self.tables.digest()
     }
 
-    /// Asserts what must hold between the tables and what is derived from them.
+    /// Asserts that the derived data matches the tables.
     pub fn validate(&self) {
         let tables = &self.tables;
         tables.validate();
-        assert_eq!(self.replicants, tables.replicants());
-        let totals = RetainedTotals::of(tables.retained.iter());
+        assert_eq!(self.replicant_count, tables.count_replicants());
+        let totals = RetainedTotals::from_rows(tables.retained.iter());
         assert_eq!(self.retained_totals, totals);
         if let Some(index) = self.route_index.get() {
-            index.validate(self.targets());
+            index.validate(self.indexed_routes());
         }
     }
 
     fn route_index(&self) -> &RouteIndex {
         self.route_index.get_or_init(|| {
             let mut index = RouteIndex::new(self.hash_seed);
-            for (filter, node) in self.targets() {
+            for (filter, node) in self.indexed_routes() {
                 index.insert(filter, node);
             }
             index
         })
     }
 
-    /// The routes that the index has.
-    fn targets(&self) -> impl Iterator<Item = (&TopicFilter, NodeId)> {
+    /// The routes that belong in the index.
+    fn indexed_routes(&self) -> impl Iterator<Item = (&TopicFilter, NodeId)> {
         let routes = self.tables.routes.iter();
-        let others = routes.filter(|(key, _)| self.is_target(key.node));
-        others.map(|(key, _)| (&key.filter, key.node))
+        let indexed = routes.filter(|(key, _)| self.is_indexed(key.node));
+        indexed.map(|(key, _)| (&key.filter, key.node))
     }
 }
 
@@ -414,9 +421,11 @@ impl ViewTables {
         self.routes.held_by(node)
     }
 
-    fn replicants(&self) -> usize {
+    fn count_replicants(&self) -> usize {
         let members = self.members.iter();
-        members.filter(|(_, it)| !it.roles.is_core()).count()
+        members
+            .filter(|(_, member)| !member.roles.is_core())
+            .count()
     }
 
     pub(crate) fn digest(&self) -> Digest {
@@ -443,10 +452,10 @@ impl ViewTables {
 fn cluster_digest(cluster: Option<&Cluster>) -> Digest {
     let mut hasher = RowHasher::new(CLUSTER_TAG);
     if let Some(cluster) = cluster {
-        hasher.number(cluster.id.get() as u64);
-        hasher.number((cluster.id.get() >> 64) as u64);
-        hasher.text(cluster.name.as_str());
-        hasher.number(cluster.formed.get());
+        hasher.write_u64(cluster.id.get() as u64);
+        hasher.write_u64((cluster.id.get() >> 64) as u64);
+        hasher.write_str(cluster.name.as_str());
+        hasher.write_u64(cluster.formed_at.get());
     }
     hasher.finish()
 }

@@ -1,4 +1,5 @@
-//! What a client subscribes to.
+//! MQTT topic filters, including shared subscriptions: validation and the reference implementation
+//! of matching.
 
 use std::sync::Arc;
 
@@ -9,31 +10,30 @@ use crate::text::{self, Text, TextError};
 use crate::topic::name::TopicName;
 use crate::validated_text::validated_text;
 
-/// A valid topic filter, shared (`$share/group/pattern`) or plain (only the
-/// pattern).
+/// A validated topic filter: either a plain pattern or a shared one (`$share/group/pattern`).
 ///
-/// In a pattern `+` stands for exactly one level and `#`, as the last level,
-/// for any number of levels including none.
+/// In a pattern, `+` matches exactly one level. `#` must be the last level and matches zero or more
+/// levels.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(bytecheck(verify), derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct TopicFilter(#[rkyv(with = Text)] Arc<str>);
 
-/// Why a string is no topic filter.
+/// Why a string is not a valid topic filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TopicFilterError {
     #[error("a topic filter must not be empty")]
     Empty,
-    #[error("`+` must be a whole level of a topic filter, but is only a part of one at byte {at}")]
+    #[error("`+` must occupy a whole level of a topic filter, but is part of one at byte {at}")]
     PartialPlus { at: usize },
-    #[error("`#` must be a whole level of a topic filter, but is only a part of one at byte {at}")]
+    #[error("`#` must occupy a whole level of a topic filter, but is part of one at byte {at}")]
     PartialHash { at: usize },
-    #[error("`#` must be the last level of a topic filter, but others follow it at byte {at}")]
+    #[error("`#` must be the last level of a topic filter, but the one at byte {at} is not")]
     HashNotLast { at: usize },
-    #[error("a shared subscription is `$share/group/filter`, and the group is missing")]
+    #[error("a shared subscription must be `$share/group/filter`; the group is missing")]
     ShareGroupMissing,
     #[error("the group of a shared subscription must not contain `{wildcard}`")]
     ShareGroupWildcard { wildcard: char },
-    #[error("a shared subscription is `$share/group/filter`, and the filter is missing")]
+    #[error("a shared subscription must be `$share/group/filter`; the filter is missing")]
     ShareFilterMissing,
     #[error("the filter of a shared subscription must not be a shared subscription itself")]
     ShareNested,
@@ -42,53 +42,54 @@ pub enum TopicFilterError {
 }
 
 impl TopicFilter {
-    /// Takes a string as a topic filter; checks it before it allocates anything.
+    /// Validates `filter`. Allocates only if it is valid.
     pub fn new(filter: impl AsRef<str> + Into<Arc<str>>) -> Result<Self, TopicFilterError> {
         check(filter.as_ref())?;
         Ok(Self(filter.into()))
     }
 
-    /// The first of all filters in their order: U+0001 is the lowest character
-    /// that one may have.
-    pub(crate) fn least() -> Self {
+    /// The smallest valid filter, for use as a range bound. U+0001 is the lowest permitted
+    /// character.
+    pub(crate) fn min_value() -> Self {
         Self(Arc::from("\u{1}"))
     }
 
     /// A range bound directly before all shared filters. Not a valid filter itself.
-    pub(crate) fn least_shared() -> Self {
+    pub(crate) fn shared_lower_bound() -> Self {
         Self(Arc::from("$share/"))
     }
 
-    /// The group of a shared subscription, `None` for a plain one.
+    /// The group name of a shared subscription, or `None` for a plain one.
     pub fn share_group(&self) -> Option<&str> {
         split_share(&self.0).map(|(group, _)| group)
     }
 
-    /// The filter without `$share/group/`: what topics are compared with.
+    /// The filter without its `$share/group/` prefix: the part that topics are matched against.
     pub fn pattern(&self) -> &str {
         split_share(&self.0).map_or(&self.0, |(_, pattern)| pattern)
     }
 
-    /// The pattern to be kept: the filter's own text, unless that says more.
-    pub(crate) fn pattern_text(&self) -> Arc<str> {
+    /// The pattern as an owned string. Reuses the filter's allocation unless the filter is shared.
+    pub(crate) fn owned_pattern(&self) -> Arc<str> {
         match split_share(&self.0) {
             None => Arc::clone(&self.0),
             Some((_, pattern)) => pattern.into(),
         }
     }
 
-    /// The same as a plain subscription.
+    /// The plain filter with the same pattern.
     #[must_use]
     pub fn unshared(&self) -> Self {
-        Self(self.pattern_text())
+        Self(self.owned_pattern())
     }
 
-    /// Whether it can match more than one topic.
+    /// Whether the pattern contains `+` or `#`.
     pub fn is_wildcard(&self) -> bool {
         pattern_is_wildcard(self.pattern())
     }
 
-    /// The reference for everything that matches faster.
+    /// Whether `topic` matches this filter. This is the reference against which the faster indexes
+    /// are tested.
     pub fn matches(&self, topic: &TopicName) -> bool {
         pattern_matches(self.pattern(), topic.as_str())
     }
@@ -96,19 +97,18 @@ impl TopicFilter {
 
 /// Whether a valid pattern has wildcards.
 pub(crate) fn pattern_is_wildcard(pattern: &str) -> bool {
-    // In a valid pattern these characters occur as wildcards only.
+    // In a valid pattern, these characters occur only as wildcards.
     pattern.bytes().any(|byte| matches!(byte, b'+' | b'#'))
 }
 
-/// A leading wildcard does not see topics that begin with `$`: those belong to
-/// the server, and `#` must not subscribe to them.
+/// A leading wildcard does not match topics that start with `$`, which are reserved for the server.
 fn pattern_matches(pattern: &str, topic: &str) -> bool {
     if topic.starts_with('$') && pattern.starts_with(['+', '#']) {
         return false;
     }
     let mut levels = topic.split('/');
-    for wanted in pattern.split('/') {
-        match (wanted, levels.next()) {
+    for pattern_level in pattern.split('/') {
+        match (pattern_level, levels.next()) {
             ("#", _) => return true,
             ("+", Some(_)) => {}
             (literal, Some(level)) if literal == level => {}
@@ -118,16 +118,16 @@ fn pattern_matches(pattern: &str, topic: &str) -> bool {
     levels.next().is_none()
 }
 
-/// Checks the part of a filter that topics are compared with.
+/// Validates a pattern: a filter without any `$share/group/` prefix.
 pub(crate) fn check_pattern(pattern: &str) -> Result<(), TopicFilterError> {
     if pattern.is_empty() {
         return Err(TopicFilterError::Empty);
     }
-    if shared_part(pattern).is_some() {
+    if strip_share_prefix(pattern).is_some() {
         return Err(TopicFilterError::ShareNested);
     }
-    // By bytes, because every filter of every entry passes here on every node.
-    // No byte of a multi-byte character looks like one of these.
+    // Works on bytes for speed: every node validates every filter in every Raft entry. This is
+    // correct for UTF-8, where multi-byte characters contain no ASCII bytes.
     let bytes = pattern.as_bytes();
     for (at, byte) in bytes.iter().enumerate() {
         if !matches!(byte, b'+' | b'#') {
@@ -147,7 +147,7 @@ pub(crate) fn check_pattern(pattern: &str) -> Result<(), TopicFilterError> {
 
 fn check(filter: &str) -> Result<(), TopicFilterError> {
     text::check(filter)?;
-    let Some(shared) = shared_part(filter) else {
+    let Some(shared) = strip_share_prefix(filter) else {
         return check_pattern(filter);
     };
     let (group, pattern) = shared.split_once('/').unwrap_or((shared, ""));
@@ -160,12 +160,13 @@ fn check(filter: &str) -> Result<(), TopicFilterError> {
     if pattern.is_empty() {
         return Err(TopicFilterError::ShareFilterMissing);
     }
-    check_pattern(pattern).map_err(|error| shifted(error, filter.len() - pattern.len()))
+    check_pattern(pattern)
+        .map_err(|error| shift_error_position(error, filter.len() - pattern.len()))
 }
 
-/// What follows `$share/`, and nothing of a bare `$share`, which is reserved
-/// with it. `$shared/x` is an ordinary filter.
-fn shared_part(filter: &str) -> Option<&str> {
+/// Returns what follows `$share/`, or an empty string for a bare `$share`, which is also reserved.
+/// Returns `None` for plain filters, including `$shared/x`.
+fn strip_share_prefix(filter: &str) -> Option<&str> {
     let rest = filter.strip_prefix("$share")?;
     if rest.is_empty() {
         return Some("");
@@ -175,15 +176,15 @@ fn shared_part(filter: &str) -> Option<&str> {
 
 /// The group and the pattern of a valid shared filter.
 fn split_share(filter: &str) -> Option<(&str, &str)> {
-    shared_part(filter)?.split_once('/')
+    strip_share_prefix(filter)?.split_once('/')
 }
 
-/// Positions are told relative to the whole filter, as the user wrote it.
-fn shifted(error: TopicFilterError, by: usize) -> TopicFilterError {
+/// Makes an error position relative to the whole filter, as the user wrote it.
+fn shift_error_position(error: TopicFilterError, offset: usize) -> TopicFilterError {
     match error {
-        TopicFilterError::PartialPlus { at } => TopicFilterError::PartialPlus { at: at + by },
-        TopicFilterError::PartialHash { at } => TopicFilterError::PartialHash { at: at + by },
-        TopicFilterError::HashNotLast { at } => TopicFilterError::HashNotLast { at: at + by },
+        TopicFilterError::PartialPlus { at } => TopicFilterError::PartialPlus { at: at + offset },
+        TopicFilterError::PartialHash { at } => TopicFilterError::PartialHash { at: at + offset },
+        TopicFilterError::HashNotLast { at } => TopicFilterError::HashNotLast { at: at + offset },
         other => other,
     }
 }

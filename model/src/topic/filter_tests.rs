@@ -1,3 +1,5 @@
+//! Tests of topic filter validation, shared subscription parsing and wildcard matching.
+
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use proptest::prelude::*;
@@ -14,12 +16,12 @@ fn topic(text: &str) -> TopicName {
 }
 
 #[test]
-fn accepts_what_mqtt_accepts() {
+fn accepts_valid_plain_filters() {
     let longest = "x".repeat(65_535);
     let plain = [
         "a", "/", "+", "#", "/#", "+/#", "+/+", "a/+/b", "a//#", "+/", "$SYS/#",
     ];
-    let odd = [
+    let unusual = [
         "$shared",
         "$shared/a",
         "$SHARE",
@@ -29,7 +31,7 @@ fn accepts_what_mqtt_accepts() {
         "✓/#",
         "share/+",
     ];
-    for text in plain.into_iter().chain(odd).chain([longest.as_str()]) {
+    for text in plain.into_iter().chain(unusual).chain([longest.as_str()]) {
         let accepted = filter(text);
         assert_eq!(accepted.as_str(), text);
         assert_eq!(accepted.pattern(), text);
@@ -55,7 +57,7 @@ fn splits_shared_filters() {
 }
 
 #[test]
-fn says_what_is_wrong() {
+fn invalid_filters_report_cause_and_position() {
     use TopicFilterError as E;
     let table = [
         ("", E::Empty),
@@ -96,7 +98,7 @@ fn says_what_is_wrong() {
 }
 
 #[test]
-fn knows_wildcards() {
+fn detects_wildcards() {
     for (text, wildcard) in [
         ("a/b", false),
         ("+", true),
@@ -109,7 +111,7 @@ fn knows_wildcards() {
 }
 
 #[test]
-fn matches_by_the_rules() {
+fn matching_follows_mqtt_rules() {
     let table: [(&str, &[&str], &[&str]); 18] = [
         (
             "a/b",
@@ -153,7 +155,7 @@ fn matches_by_the_rules() {
 }
 
 #[test]
-fn malformed_bytes_are_refused() {
+fn decoding_rejects_invalid_filters() {
     for good in ["a", "$share/group/with/+/a/long/pattern/#"].map(filter) {
         let bytes = rkyv::to_bytes::<Error>(&good).unwrap();
         assert_eq!(
@@ -181,28 +183,28 @@ fn malformed_bytes_are_refused() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-    /// Both over any string and over strings made of the characters that matter.
+    /// Uses both arbitrary strings and strings made mostly of special characters.
     #[test]
-    fn nothing_panics(any in ".*", dense in "(\\$share|[a$+#/é✓\\x00]){0,12}") {
-        for text in [any, dense] {
+    fn parsing_is_consistent_and_never_panics(arbitrary in ".*", special in "(\\$share|[a$+#/é✓\\x00]){0,12}") {
+        for text in [arbitrary, special] {
             let name = TopicName::new(text.as_str());
             let filter = TopicFilter::new(text.as_str());
             if let (Ok(name), Ok(filter)) = (&name, &filter) {
-                // What is both has no wildcards: as a plain filter it matches
-                // itself, as a shared one only what its pattern says.
+                // A string that is also a valid topic name has no wildcards. As a plain filter it
+                // matches itself; as a shared one it does not, because the prefix is stripped.
                 prop_assert_eq!(filter.matches(name), filter.share_group().is_none());
             }
             if let Ok(filter) = filter {
                 prop_assert!(check_pattern(filter.pattern()).is_ok());
-                let whole = match filter.share_group() {
+                let reassembled = match filter.share_group() {
                     Some(group) => format!("$share/{group}/{}", filter.pattern()),
                     None => filter.pattern().to_owned(),
                 };
-                prop_assert_eq!(whole.as_str(), filter.as_str());
+                prop_assert_eq!(reassembled.as_str(), filter.as_str());
             }
             if let Ok(name) = name {
-                let all = TopicFilter::new("#").unwrap();
-                prop_assert_eq!(all.matches(&name), !text.starts_with('$'));
+                let match_all = TopicFilter::new("#").unwrap();
+                prop_assert_eq!(match_all.matches(&name), !text.starts_with('$'));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! (module documentation missing)
+//! MQTT topics: validated topic names (`name`), topic filters (`filter`), and an index that finds
+//! all filters matching a topic (`index`).
 
 pub mod filter;
 pub mod index;

@@ -1,4 +1,4 @@
-//! The topic of a published message.
+//! Validated MQTT topic names, to which messages are published.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use thiserror::Error;
 use crate::text::{self, Text, TextError};
 use crate::validated_text::validated_text;
 
-/// A valid topic name: not empty, no wildcards, within the rules of
-/// [`text::check`]. Empty levels are levels: `/a` has two.
+/// A valid topic name: non-empty, free of wildcards and accepted by [`text::check`]. Empty levels
+/// count: `/a` has two.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(bytecheck(verify), derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct TopicName(#[rkyv(with = Text)] Arc<str>);
 
-/// Why a string is no topic name.
+/// Why a string is not a valid topic name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TopicNameError {
     #[error("a topic name must not be empty")]
@@ -26,13 +26,13 @@ pub enum TopicNameError {
 }
 
 impl TopicName {
-    /// Takes a string as a topic name; checks it before it allocates anything.
+    /// Validates `topic`. Allocates only if it is valid.
     pub fn new(topic: impl AsRef<str> + Into<Arc<str>>) -> Result<Self, TopicNameError> {
         check(topic.as_ref())?;
         Ok(Self(topic.into()))
     }
 
-    /// A text that topics are compared with, and that may be none itself.
+    /// Wraps `text` without validation. Only for range bounds, which need not be valid topics.
     pub(crate) fn unchecked(text: &str) -> Self {
         Self(text.into())
     }
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepts_what_mqtt_accepts() {
+    fn accepts_valid_topic_names() {
         let longest = "x".repeat(65_535);
         let topics = [
             "a",
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong() {
+    fn invalid_names_report_cause_and_position() {
         let wildcard = |wildcard, at| TopicNameError::Wildcard { wildcard, at };
         assert_eq!(TopicName::new(""), Err(TopicNameError::Empty));
         assert_eq!(TopicName::new("a/+"), Err(wildcard('+', 2)));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_bytes_are_refused() {
+    fn decoding_rejects_invalid_names() {
         let good = TopicName::new("a/topic/name").unwrap();
         let bytes = rkyv::to_bytes::<Error>(&good).unwrap();
         assert_eq!(rkyv::from_bytes::<TopicName, Error>(&bytes).unwrap(), good);

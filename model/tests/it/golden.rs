@@ -1,9 +1,9 @@
-//! The wire formats are frozen: bytes that an earlier build wrote must read
-//! the same, and today's build must write the same bytes.
+//! Golden-file tests that freeze the disk and wire formats: files written by earlier builds must
+//! decode to the same values, and this build must produce the same bytes.
 //!
-//! A new version of a format gets new files; these stay. To write a file that
-//! does not exist yet, run with `QUORATE_WRITE_GOLDEN=1`.
-// The crate is pure; this test of it reads files.
+//! A new format version gets new files; existing files never change. To create a missing file, run
+//! with `QUORATE_WRITE_GOLDEN=1`.
+// The crate itself may not perform I/O, but these tests read files.
 #![allow(clippy::disallowed_methods)]
 
 use std::path::PathBuf;
@@ -30,19 +30,20 @@ use quorate_model::state::reply::RequestOutcome;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
-const WRITE: &str = "QUORATE_WRITE_GOLDEN";
+const WRITE_GOLDEN_ENV: &str = "QUORATE_WRITE_GOLDEN";
 
 fn assert_golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
         .join(name);
-    if !path.exists() && std::env::var_os(WRITE).is_some() {
+    if !path.exists() && std::env::var_os(WRITE_GOLDEN_ENV).is_some() {
         std::fs::write(&path, bytes).unwrap();
     }
-    let golden = std::fs::read(&path).expect("the golden file exists");
+    let golden = std::fs::read(&path)
+        .expect("the golden file should exist; set QUORATE_WRITE_GOLDEN=1 to create it");
     assert!(
         golden == bytes,
-        "the bytes of {name} changed: a released format is frozen"
+        "the encoding of {name} changed, but released formats must not change"
     );
     golden
 }
@@ -82,17 +83,17 @@ fn join(id: u64, roles: Roles, admission: JoinCredential) -> Command {
     };
     Command::AddMember {
         candidate,
-        admission,
+        credential: admission,
     }
 }
 
-/// What joining with tokens and certificates needs.
-fn securing() -> Vec<Command> {
-    let (id, other) = (TokenId::new(0xfedc_ba98_7654_3210), TokenId::new(2));
+/// Commands for join tokens and certificate authorities, including some that are rejected.
+fn security_commands() -> Vec<Command> {
+    let (id, other_id) = (TokenId::new(0xfedc_ba98_7654_3210), TokenId::new(2));
     let create = |id, role| Command::CreateToken {
         id,
         role,
-        key: std::array::from_fn(|at| at as u8),
+        key: std::array::from_fn(|index| index as u8),
         lifetime_ms: 86_400_000,
     };
     let add_authority = |serial| Command::AddAuthority {
@@ -106,10 +107,10 @@ fn securing() -> Vec<Command> {
     };
     vec![
         create(id, TokenRole::Core),
-        create(other, TokenRole::Replicant),
+        create(other_id, TokenRole::Replicant),
         create(TokenId::new(3), TokenRole::Replicant),
         join(5, Roles::Both, JoinCredential::Token(id)),
-        join(6, Roles::Replicant, JoinCredential::Token(other)),
+        join(6, Roles::Replicant, JoinCredential::Token(other_id)),
         join(7, Roles::Core, JoinCredential::Token(id)),
         Command::RevokeToken {
             id: TokenId::new(3),
@@ -139,7 +140,8 @@ fn request(sequence: u64, commands: Vec<Command>) -> Request {
     }
 }
 
-/// Every command, each at least once.
+/// A batch that covers membership, routes, claims, retained messages, bans, settings, tokens and
+/// CAs.
 fn batch() -> Batch {
     let client = ClientId::new("client-é").unwrap();
     let topic = TopicName::new("plant/7/temperature").unwrap();
@@ -156,7 +158,7 @@ fn batch() -> Batch {
         properties: vec![9],
         expires: None,
     };
-    let forming = vec![
+    let membership_commands = vec![
         Command::Form {
             id: ClusterId::new(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef),
             name: ClusterName::new("quorate").unwrap(),
@@ -175,18 +177,18 @@ fn batch() -> Batch {
         },
         Command::RetireMember {
             node: NodeId::new(2),
-            asked_by: NodeId::new(2),
+            requested_by: NodeId::new(2),
         },
         Command::RemoveMember {
             node: NodeId::new(4),
         },
         Command::RetireMember {
             node: NodeId::new(1),
-            asked_by: NodeId::new(3),
+            requested_by: NodeId::new(3),
         },
         join(2, Roles::Both, JoinCredential::Certificate),
     ];
-    let data = vec![
+    let data_commands = vec![
         Command::AddRoute {
             filter: filter("plant/+/temperature"),
         },
@@ -198,11 +200,11 @@ fn batch() -> Batch {
         },
         Command::Claim {
             client: client.clone(),
-            expected: None,
+            expected_epoch: None,
         },
         Command::Claim {
             client: client.clone(),
-            expected: Some(Epoch::new(Revision::new(3))),
+            expected_epoch: Some(Epoch::new(Revision::new(3))),
         },
         Command::Release {
             client: client.clone(),
@@ -211,7 +213,7 @@ fn batch() -> Batch {
         Command::Retain {
             topic,
             message,
-            within: RetainedQuota {
+            quota: RetainedQuota {
                 messages: 1_000_000,
                 bytes: 1_000_000_000,
             },
@@ -241,20 +243,20 @@ fn batch() -> Batch {
     Batch {
         time: Timestamp::new(1_790_000_000_000),
         requests: vec![
-            request(1, forming),
-            request(2, data),
-            request(3, securing()),
+            request(1, membership_commands),
+            request(2, data_commands),
+            request(3, security_commands()),
             request(1, vec![]),
         ],
     }
 }
 
-fn applied() -> (ClusterState, Vec<RequestOutcome>) {
+fn apply_batch() -> (ClusterState, Vec<RequestOutcome>) {
     let mut state = ClusterState::new(1);
     let batch = batch();
     let applied = state.apply(Revision::new(5), &batch, &wire::encode_batch(&batch));
     let voters = [1, 2].map(NodeId::new).into();
-    state.note_voters(Revision::new(6), voters);
+    state.apply_voters(Revision::new(6), voters);
     (state, applied.outcomes)
 }
 
@@ -274,19 +276,19 @@ fn request_v1() {
 
 #[test]
 fn outcomes_v1() {
-    for (index, outcome) in applied().1.into_iter().enumerate() {
+    for (index, outcome) in apply_batch().1.into_iter().enumerate() {
         let name = format!("outcome{index}.v1.bin");
         let golden = assert_golden(&name, &wire::encode_outcome(&outcome));
         assert_eq!(wire::decode_outcome(&golden).unwrap(), outcome);
     }
 }
 
-/// The chunks stand in one file, each behind its length.
+/// The golden file holds all chunks, each prefixed with its length.
 #[test]
 fn snapshot_v1() {
-    let (state, _) = applied();
-    let mut image = state.image();
-    let chunks: Vec<Vec<u8>> = std::iter::from_fn(|| image.next_chunk()).collect();
+    let (state, _) = apply_batch();
+    let mut snapshot = state.snapshot();
+    let chunks: Vec<Vec<u8>> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
     let mut file = Vec::new();
     for chunk in &chunks {
         file.extend_from_slice(&(chunk.len() as u32).to_le_bytes());
@@ -298,14 +300,13 @@ fn snapshot_v1() {
     assert_eq!(restored.digest(), state.digest());
 }
 
-/// What replicas compute must never change either, or an upgraded core would
-/// disagree with the others about the same log.
+/// Digests are frozen too, or an upgraded core would disagree with the others about the same log.
 #[test]
 fn digests_v1() {
-    let (state, _) = applied();
+    let (state, _) = apply_batch();
     let digests = format!(
         "{}\n{}\n{}\n",
-        state.chain(),
+        state.chain_hash(),
         state.digest(),
         state.view().digest()
     );
@@ -314,33 +315,33 @@ fn digests_v1() {
 
 #[test]
 fn feed_v1() {
-    let follow = FeedRequest::Follow(FeedPoll {
+    let poll = FeedRequest::Poll(FeedPoll {
         after: Revision::new(17),
-        chain: Digest::new(5),
+        chain_hash: Digest::new(5),
         offset: 3,
-        heeded: Revision::new(16),
+        applied: Revision::new(16),
         watermark: Revision::new(12),
-        moment: 99,
+        poll_seq: 99,
     });
-    let golden = assert_golden("follow.v1.bin", &follow.encode());
-    assert_eq!(FeedRequest::decode(&golden), Ok(follow));
+    let golden = assert_golden("follow.v1.bin", &poll.encode());
+    assert_eq!(FeedRequest::decode(&golden), Ok(poll));
     let changes = vec![Change::MemberSet(member(4, Roles::Replicant))];
-    let steps = FeedResponse::Steps(FeedUpdate {
+    let update = FeedResponse::Update(FeedUpdate {
         revision: Revision::new(18),
-        chain: Digest::new(6),
+        chain_hash: Digest::new(6),
         digest: Some(Digest::new(7)),
         changes: vec![feed::encode_changes(&changes)],
         partial: Vec::new(),
-        notices: vec![Notice::Taken {
+        notices: vec![Notice::TakenOver {
             client: ClientId::new("meter-1").unwrap(),
             epoch: Epoch::new(Revision::new(18)),
         }],
-        end: Revision::new(20),
+        core_revision: Revision::new(20),
         watermark: Revision::new(15),
-        leased: Some(98),
+        leased_poll_seq: Some(98),
     });
-    let golden = assert_golden("steps.v1.bin", &steps.encode());
-    assert_eq!(FeedResponse::decode(&golden), Ok(steps));
+    let golden = assert_golden("steps.v1.bin", &update.encode());
+    assert_eq!(FeedResponse::decode(&golden), Ok(update));
     assert_eq!(
         feed::decode_changes(&feed::encode_changes(&changes)),
         Ok(changes)

@@ -1,17 +1,18 @@
-//! PUBACK, PUBREC, PUBREL, PUBCOMP: one shape, each with its reason codes.
+//! Encoding and decoding of PUBACK, PUBREC, PUBREL and PUBCOMP, which share a layout. Also has the
+//! reason code and diagnostics helpers used by other packet types.
 
 use super::error::DecodeError;
-use super::property::{Properties, Property, PropertySet, id};
+use super::property::{Property, PropertyReader, PropertySet, id};
 use super::reader::Reader;
-use super::writer::write_counted;
+use super::writer::write_length_prefixed;
 use crate::packet::{Acknowledgement, Diagnostics};
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
-const ALLOWED: PropertySet = PropertySet::of(&[id::REASON_STRING]);
+const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[id::REASON_STRING]);
 
-/// The codes of PUBACK and PUBREC.
-pub(super) const OF_PUBLISH: &[ReasonCode] = &[
+/// Reason codes allowed in PUBACK and PUBREC.
+pub(super) const PUBACK_PUBREC_CODES: &[ReasonCode] = &[
     ReasonCode::Success,
     ReasonCode::NoMatchingSubscribers,
     ReasonCode::UnspecifiedError,
@@ -23,28 +24,28 @@ pub(super) const OF_PUBLISH: &[ReasonCode] = &[
     ReasonCode::PayloadFormatInvalid,
 ];
 
-/// The codes of PUBREL and PUBCOMP.
-pub(super) const OF_RELEASE: &[ReasonCode] =
+/// Reason codes allowed in PUBREL and PUBCOMP.
+pub(super) const PUBREL_PUBCOMP_CODES: &[ReasonCode] =
     &[ReasonCode::Success, ReasonCode::PacketIdentifierNotFound];
 
 #[inline]
 pub(super) fn decode<'a>(
     version: Version,
     body: &'a [u8],
-    codes: &[ReasonCode],
+    allowed_codes: &[ReasonCode],
 ) -> Result<Acknowledgement<'a>, DecodeError> {
     let mut reader = Reader::new(body);
     let packet_id = reader.packet_id()?;
-    if !version.is_5() || reader.is_empty() {
-        reader.end()?;
+    if !version.is_v5() || reader.is_empty() {
+        reader.expect_end()?;
         return Ok(Acknowledgement::new(packet_id, ReasonCode::Success));
     }
-    let reason = read_reason(&mut reader, codes)?;
+    let reason = read_reason(&mut reader, allowed_codes)?;
     let diagnostics = match reader.is_empty() {
         true => Diagnostics::default(),
         false => read_diagnostics(&mut reader)?,
     };
-    reader.end()?;
+    reader.expect_end()?;
     Ok(Acknowledgement {
         packet_id,
         reason,
@@ -54,17 +55,18 @@ pub(super) fn decode<'a>(
 
 pub(super) fn read_reason(
     reader: &mut Reader<'_>,
-    codes: &[ReasonCode],
+    allowed_codes: &[ReasonCode],
 ) -> Result<ReasonCode, DecodeError> {
     let code = reader.u8()?;
-    let known = codes.iter().find(|known| known.byte() == code);
-    known.copied().ok_or(DecodeError::ReasonCode { code })
+    let allowed = allowed_codes.iter().find(|allowed| allowed.byte() == code);
+    allowed.copied().ok_or(DecodeError::ReasonCode { code })
 }
 
+/// Reads a property block that may contain only a Reason String and User Properties.
 pub(super) fn read_diagnostics<'a>(
     reader: &mut Reader<'a>,
 ) -> Result<Diagnostics<'a>, DecodeError> {
-    let mut properties = Properties::read(reader, ALLOWED)?;
+    let mut properties = PropertyReader::read(reader, ALLOWED_PROPERTIES)?;
     let mut diagnostics = Diagnostics::default();
     while let Some(property) = properties.next()? {
         if let Property::ReasonString(text) = property {
@@ -76,7 +78,7 @@ pub(super) fn read_diagnostics<'a>(
 }
 
 pub(super) fn encode(
-    first: u8,
+    first_byte: u8,
     version: Version,
     acknowledgement: &Acknowledgement<'_>,
     out: &mut Vec<u8>,
@@ -86,16 +88,16 @@ pub(super) fn encode(
         reason,
         diagnostics,
     } = acknowledgement;
-    out.push(first);
-    write_counted(out, |out| {
+    out.push(first_byte);
+    write_length_prefixed(out, |out| {
         out.extend_from_slice(&packet_id.get().to_be_bytes());
-        let says_more = *diagnostics != Diagnostics::default();
-        if !version.is_5() || (*reason == ReasonCode::Success && !says_more) {
+        let has_properties = *diagnostics != Diagnostics::default();
+        if !version.is_v5() || (*reason == ReasonCode::Success && !has_properties) {
             return;
         }
         out.push(reason.byte());
-        if says_more {
-            write_counted(out, |out| write_diagnostics(diagnostics, out));
+        if has_properties {
+            write_length_prefixed(out, |out| write_diagnostics(diagnostics, out));
         }
     });
 }

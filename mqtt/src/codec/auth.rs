@@ -1,22 +1,25 @@
+//! Encoding and decoding of the AUTH packet (MQTT 5 only).
+
 use super::acknowledgement::{read_reason, write_diagnostics};
 use super::error::DecodeError;
-use super::property::{Properties, Property, PropertySet, id};
+use super::property::{Property, PropertyReader, PropertySet, id};
 use super::reader::Reader;
-use super::writer::write_counted;
+use super::writer::write_length_prefixed;
 use crate::packet::{Auth, Diagnostics};
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
-const ALLOWED: PropertySet = PropertySet::of(&[id::AUTH_METHOD, id::AUTH_DATA, id::REASON_STRING]);
+const ALLOWED_PROPERTIES: PropertySet =
+    PropertySet::new(&[id::AUTH_METHOD, id::AUTH_DATA, id::REASON_STRING]);
 
-const CODES: &[ReasonCode] = &[
+const ALLOWED_CODES: &[ReasonCode] = &[
     ReasonCode::Success,
     ReasonCode::ContinueAuthentication,
     ReasonCode::ReAuthenticate,
 ];
 
 pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Auth<'a>, DecodeError> {
-    if !version.is_5() {
+    if !version.is_v5() {
         let level = version.level();
         return Err(DecodeError::AuthInVersion3 { level });
     }
@@ -30,8 +33,8 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Auth<'a>, D
     if reader.is_empty() {
         return Ok(auth);
     }
-    auth.reason = read_reason(&mut reader, CODES)?;
-    let mut properties = Properties::read(&mut reader, ALLOWED)?;
+    auth.reason = read_reason(&mut reader, ALLOWED_CODES)?;
+    let mut properties = PropertyReader::read(&mut reader, ALLOWED_PROPERTIES)?;
     while let Some(property) = properties.next()? {
         match property {
             Property::AuthMethod(method) => auth.method = Some(method),
@@ -41,7 +44,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Auth<'a>, D
         }
     }
     auth.diagnostics.user_properties = properties.user_properties();
-    reader.end()?;
+    reader.expect_end()?;
     match auth.method {
         Some(_) => Ok(auth),
         None => Err(DecodeError::NoAuthMethod),
@@ -50,15 +53,15 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Auth<'a>, D
 
 pub(super) fn encode(auth: &Auth<'_>, out: &mut Vec<u8>) {
     out.push(0xf0);
-    let says_more =
+    let has_properties =
         auth.method.is_some() || auth.data.is_some() || auth.diagnostics != Diagnostics::default();
-    let is_plain = auth.reason == ReasonCode::Success && !says_more;
-    write_counted(out, |out| {
-        if is_plain {
+    let omit_body = auth.reason == ReasonCode::Success && !has_properties;
+    write_length_prefixed(out, |out| {
+        if omit_body {
             return;
         }
         out.push(auth.reason.byte());
-        write_counted(out, |out| {
+        write_length_prefixed(out, |out| {
             if let Some(method) = auth.method {
                 Property::AuthMethod(method).write(out);
             }

@@ -1,20 +1,22 @@
+//! Encoding and decoding of the CONNECT packet, including protocol version detection and the will.
+
 use quorate_model::retained::QoS;
 
 use super::error::{DecodeError, Malformed};
 use super::frame::Frame;
-use super::property::{Properties, Property, PropertySet, id};
-use super::publish::{check_topic_name, set, write_properties};
+use super::property::{Property, PropertyReader, PropertySet, id};
+use super::publish::{check_topic_name, set_message_property, write_properties};
 use super::qos_from_bits;
 use super::reader::Reader;
-use super::writer::{write_binary, write_counted, write_text};
+use super::writer::{write_binary, write_length_prefixed, write_string};
 use crate::packet::{Connect, LastWill, PublishProperties};
 use crate::version::{BRIDGE_BIT, Version};
 
-pub(super) const FIRST: u8 = 0x10;
-/// The flags of the will's QoS and retain.
-const OF_WILL: u8 = 0b0011_1000;
+pub(super) const CONNECT_FIRST_BYTE: u8 = 0x10;
+/// The Will QoS and Will Retain bits of the connect flags.
+const WILL_QOS_RETAIN_MASK: u8 = 0b0011_1000;
 
-const ALLOWED: PropertySet = PropertySet::of(&[
+const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[
     id::SESSION_EXPIRY,
     id::RECEIVE_MAXIMUM,
     id::MAXIMUM_PACKET_SIZE,
@@ -25,7 +27,7 @@ const ALLOWED: PropertySet = PropertySet::of(&[
     id::AUTH_DATA,
 ]);
 
-const ALLOWED_WILL: PropertySet = PropertySet::of(&[
+const ALLOWED_WILL_PROPERTIES: PropertySet = PropertySet::new(&[
     id::WILL_DELAY,
     id::PAYLOAD_FORMAT,
     id::MESSAGE_EXPIRY,
@@ -34,18 +36,20 @@ const ALLOWED_WILL: PropertySet = PropertySet::of(&[
     id::CORRELATION_DATA,
 ]);
 
-/// The connect flags, taken apart.
-struct Flags {
+/// The decoded connect flags byte.
+struct ConnectFlags {
     clean_start: bool,
+    /// Will QoS and Will Retain, if the Will Flag is set.
     will: Option<(QoS, bool)>,
     password: bool,
     user_name: bool,
 }
 
-/// Decodes the one packet that says which version it is of.
+/// Decodes a connection's first packet, which must be a CONNECT and determines the protocol
+/// version.
 pub fn decode_connect(frame: Frame<'_>) -> Result<Connect<'_>, DecodeError> {
-    if frame.first != FIRST {
-        return Err(match frame.first >> 4 {
+    if frame.first_byte != CONNECT_FIRST_BYTE {
+        return Err(match frame.first_byte >> 4 {
             1 => Malformed::Flags.into(),
             0 => Malformed::ReservedType.into(),
             _ => DecodeError::NotConnect,
@@ -53,7 +57,7 @@ pub fn decode_connect(frame: Frame<'_>) -> Result<Connect<'_>, DecodeError> {
     }
     let mut reader = Reader::new(frame.body);
     let (version, is_bridge) = read_version(&mut reader)?;
-    let flags = Flags::read(reader.u8()?, version)?;
+    let flags = ConnectFlags::read(reader.u8()?, version)?;
     let keep_alive_s = reader.u16()?;
     let mut connect = Connect {
         is_bridge,
@@ -61,23 +65,23 @@ pub fn decode_connect(frame: Frame<'_>) -> Result<Connect<'_>, DecodeError> {
         keep_alive_s,
         ..Connect::new(version, "")
     };
-    if version.is_5() {
+    if version.is_v5() {
         read_properties(&mut reader, &mut connect)?;
     }
-    connect.client_id = reader.text()?;
+    connect.client_id = reader.string()?;
     if let Some((qos, retain)) = flags.will {
         connect.will = Some(read_will(&mut reader, version, qos, retain)?);
     }
-    // In 3.1 the length of the packet counts for more than these flags: what they
-    // announce may be missing.
-    let may_end = version == Version::V3_1;
-    if flags.user_name && !(may_end && reader.is_empty()) {
-        connect.user_name = Some(reader.text()?);
+    // In MQTT 3.1 the remaining length takes precedence over the flags: the user name and password
+    // may be missing even though their flags are set.
+    let may_be_omitted = version == Version::V3_1;
+    if flags.user_name && !(may_be_omitted && reader.is_empty()) {
+        connect.user_name = Some(reader.string()?);
     }
-    if flags.password && !(may_end && reader.is_empty()) {
+    if flags.password && !(may_be_omitted && reader.is_empty()) {
         connect.password = Some(reader.binary()?);
     }
-    reader.end()?;
+    reader.expect_end()?;
     match (connect.auth_method, connect.auth_data) {
         (None, Some(_)) => Err(DecodeError::NoAuthMethod),
         _ => Ok(connect),
@@ -95,23 +99,25 @@ fn read_version(reader: &mut Reader<'_>) -> Result<(Version, bool), DecodeError>
     }
 }
 
-impl Flags {
+impl ConnectFlags {
     fn read(byte: u8, version: Version) -> Result<Self, DecodeError> {
-        let has = |bit: u8| byte & (1 << bit) != 0;
-        let (user_name, password) = (has(7), has(6));
-        let is_will = has(2);
-        let retain = has(5);
-        let qos_bits = if is_will { (byte >> 3) & 3 } else { 0 };
+        let is_set = |bit: u8| byte & (1 << bit) != 0;
+        let (user_name, password) = (is_set(7), is_set(6));
+        let has_will = is_set(2);
+        let retain = is_set(5);
+        let qos_bits = if has_will { (byte >> 3) & 3 } else { 0 };
         let qos = qos_from_bits(qos_bits).ok_or(Malformed::QoS)?;
-        // 3.1 disregards what is said about a will that there is not.
-        let will_is_odd = !is_will && byte & OF_WILL != 0 && version != Version::V3_1;
-        let password_alone = password && !user_name && !version.is_5();
-        if has(0) || will_is_odd || password_alone {
+        // MQTT 3.1 ignores Will QoS and Will Retain when there is no will; later versions require
+        // them to be 0.
+        let has_stray_will_flags =
+            !has_will && byte & WILL_QOS_RETAIN_MASK != 0 && version != Version::V3_1;
+        let password_without_user_name = password && !user_name && !version.is_v5();
+        if is_set(0) || has_stray_will_flags || password_without_user_name {
             return Err(Malformed::ConnectFlags.into());
         }
         Ok(Self {
-            clean_start: has(1),
-            will: is_will.then_some((qos, retain)),
+            clean_start: is_set(1),
+            will: has_will.then_some((qos, retain)),
             password,
             user_name,
         })
@@ -122,18 +128,18 @@ fn read_properties<'a>(
     reader: &mut Reader<'a>,
     connect: &mut Connect<'a>,
 ) -> Result<(), DecodeError> {
-    let mut properties = Properties::read(reader, ALLOWED)?;
+    let mut properties = PropertyReader::read(reader, ALLOWED_PROPERTIES)?;
     while let Some(property) = properties.next()? {
         match property {
             Property::SessionExpiry(seconds) => connect.session_expiry_s = Some(seconds),
             Property::ReceiveMaximum(maximum) => connect.receive_maximum = Some(maximum),
             Property::MaximumPacketSize(maximum) => connect.maximum_packet_size = Some(maximum),
             Property::TopicAliasMaximum(maximum) => connect.topic_alias_maximum = maximum,
-            Property::RequestResponseInformation(asks) => {
-                connect.request_response_information = asks;
+            Property::RequestResponseInformation(requested) => {
+                connect.request_response_information = requested;
             }
-            Property::RequestProblemInformation(asks) => {
-                connect.request_problem_information = asks;
+            Property::RequestProblemInformation(requested) => {
+                connect.request_problem_information = requested;
             }
             Property::AuthMethod(method) => connect.auth_method = Some(method),
             Property::AuthData(data) => connect.auth_data = Some(data),
@@ -151,18 +157,18 @@ fn read_will<'a>(
     retain: bool,
 ) -> Result<LastWill<'a>, DecodeError> {
     let mut delay_s = 0;
-    let mut of_message = PublishProperties::default();
-    if version.is_5() {
-        let mut properties = Properties::read(reader, ALLOWED_WILL)?;
+    let mut message_properties = PublishProperties::default();
+    if version.is_v5() {
+        let mut properties = PropertyReader::read(reader, ALLOWED_WILL_PROPERTIES)?;
         while let Some(property) = properties.next()? {
             match property {
                 Property::WillDelay(seconds) => delay_s = seconds,
-                other => set(&mut of_message, other)?,
+                other => set_message_property(&mut message_properties, other)?,
             }
         }
-        of_message.user_properties = properties.user_properties();
+        message_properties.user_properties = properties.user_properties();
     }
-    let topic = reader.text()?;
+    let topic = reader.string()?;
     check_topic_name(topic)?;
     Ok(LastWill {
         topic,
@@ -170,28 +176,28 @@ fn read_will<'a>(
         qos,
         retain,
         delay_s,
-        properties: of_message,
+        properties: message_properties,
     })
 }
 
 pub(super) fn encode(connect: &Connect<'_>, out: &mut Vec<u8>) {
     let version = connect.version;
-    out.push(FIRST);
-    write_counted(out, |out| {
-        write_text(out, version.protocol_name());
+    out.push(CONNECT_FIRST_BYTE);
+    write_length_prefixed(out, |out| {
+        write_string(out, version.protocol_name());
         let bridge_bit = if connect.is_bridge { BRIDGE_BIT } else { 0 };
         out.push(version.level() | bridge_bit);
-        out.push(flags_of(connect));
+        out.push(encode_flags(connect));
         out.extend_from_slice(&connect.keep_alive_s.to_be_bytes());
-        if version.is_5() {
-            write_counted(out, |out| write_connect_properties(connect, out));
+        if version.is_v5() {
+            write_length_prefixed(out, |out| write_connect_properties(connect, out));
         }
-        write_text(out, connect.client_id);
+        write_string(out, connect.client_id);
         if let Some(will) = &connect.will {
             write_will(version, will, out);
         }
         if let Some(user_name) = connect.user_name {
-            write_text(out, user_name);
+            write_string(out, user_name);
         }
         if let Some(password) = connect.password {
             write_binary(out, password);
@@ -199,7 +205,7 @@ pub(super) fn encode(connect: &Connect<'_>, out: &mut Vec<u8>) {
     });
 }
 
-fn flags_of(connect: &Connect<'_>) -> u8 {
+fn encode_flags(connect: &Connect<'_>) -> u8 {
     let will = connect.will.as_ref();
     let will = will.map_or(0, |will| {
         1 << 2 | (will.qos as u8) << 3 | u8::from(will.retain) << 5
@@ -231,8 +237,8 @@ fn write_connect_properties(connect: &Connect<'_>, out: &mut Vec<u8>) {
 }
 
 fn write_will(version: Version, will: &LastWill<'_>, out: &mut Vec<u8>) {
-    if version.is_5() {
-        write_counted(out, |out| {
+    if version.is_v5() {
+        write_length_prefixed(out, |out| {
             if will.delay_s != 0 {
                 Property::WillDelay(will.delay_s).write(out);
             }
@@ -242,6 +248,6 @@ fn write_will(version: Version, will: &LastWill<'_>, out: &mut Vec<u8>) {
             write_properties(&will.properties, out);
         });
     }
-    write_text(out, will.topic);
+    write_string(out, will.topic);
     write_binary(out, will.payload);
 }

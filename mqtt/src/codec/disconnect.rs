@@ -1,17 +1,20 @@
+//! Encoding and decoding of the DISCONNECT packet.
+
 use super::acknowledgement::{read_reason, write_diagnostics};
 use super::error::DecodeError;
-use super::property::{Properties, Property, PropertySet, id};
+use super::property::{Property, PropertyReader, PropertySet, id};
 use super::reader::Reader;
-use super::writer::write_counted;
+use super::writer::write_length_prefixed;
 use crate::packet::{Diagnostics, Disconnect};
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
-const ALLOWED: PropertySet =
-    PropertySet::of(&[id::SESSION_EXPIRY, id::REASON_STRING, id::SERVER_REFERENCE]);
+const ALLOWED_PROPERTIES: PropertySet =
+    PropertySet::new(&[id::SESSION_EXPIRY, id::REASON_STRING, id::SERVER_REFERENCE]);
 
-/// Of both sides; who may send which is for the receiver to know.
-const CODES: &[ReasonCode] = &[
+/// Reason codes allowed in either direction. The receiver must check that the code is valid for the
+/// sender's role.
+const ALLOWED_CODES: &[ReasonCode] = &[
     ReasonCode::Success,
     ReasonCode::DisconnectWithWill,
     ReasonCode::UnspecifiedError,
@@ -47,15 +50,15 @@ const CODES: &[ReasonCode] = &[
 pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Disconnect<'a>, DecodeError> {
     let mut reader = Reader::new(body);
     let mut disconnect = Disconnect::new(ReasonCode::Success);
-    if !version.is_5() || reader.is_empty() {
-        reader.end()?;
+    if !version.is_v5() || reader.is_empty() {
+        reader.expect_end()?;
         return Ok(disconnect);
     }
-    disconnect.reason = read_reason(&mut reader, CODES)?;
+    disconnect.reason = read_reason(&mut reader, ALLOWED_CODES)?;
     if reader.is_empty() {
         return Ok(disconnect);
     }
-    let mut properties = Properties::read(&mut reader, ALLOWED)?;
+    let mut properties = PropertyReader::read(&mut reader, ALLOWED_PROPERTIES)?;
     while let Some(property) = properties.next()? {
         match property {
             Property::SessionExpiry(seconds) => disconnect.session_expiry_s = Some(seconds),
@@ -65,25 +68,25 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Disconnect<
         }
     }
     disconnect.diagnostics.user_properties = properties.user_properties();
-    reader.end()?;
+    reader.expect_end()?;
     Ok(disconnect)
 }
 
 pub(super) fn encode(version: Version, disconnect: &Disconnect<'_>, out: &mut Vec<u8>) {
     out.push(0xe0);
-    let says_more = disconnect.session_expiry_s.is_some()
+    let has_properties = disconnect.session_expiry_s.is_some()
         || disconnect.server_reference.is_some()
         || disconnect.diagnostics != Diagnostics::default();
-    let is_plain = disconnect.reason == ReasonCode::Success && !says_more;
-    write_counted(out, |out| {
-        if !version.is_5() || is_plain {
+    let omit_body = disconnect.reason == ReasonCode::Success && !has_properties;
+    write_length_prefixed(out, |out| {
+        if !version.is_v5() || omit_body {
             return;
         }
         out.push(disconnect.reason.byte());
-        if !says_more {
+        if !has_properties {
             return;
         }
-        write_counted(out, |out| {
+        write_length_prefixed(out, |out| {
             if let Some(seconds) = disconnect.session_expiry_s {
                 Property::SessionExpiry(seconds).write(out);
             }

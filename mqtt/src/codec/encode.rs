@@ -1,4 +1,4 @@
-//! One packet to bytes.
+//! Encodes a packet of any type, optionally within the receiver's Maximum Packet Size.
 
 use thiserror::Error;
 
@@ -8,18 +8,18 @@ use super::{acknowledgement, auth, connack, connect, disconnect, publish, suback
 use crate::packet::{Diagnostics, Packet};
 use crate::version::Version;
 
-/// The packet is larger than its receiver takes, even without what may be left out.
+/// The packet exceeds the receiver's size limit even without its optional diagnostics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a packet of {bytes} bytes exceeds the {limit} bytes that its receiver takes")]
+#[error("packet of {bytes} bytes exceeds the receiver's limit of {limit} bytes")]
 pub struct TooLarge {
     pub bytes: usize,
     pub limit: usize,
 }
 
-/// Appends the packet to `out`.
+/// Appends the encoded packet to `out`.
 ///
 /// # Panics
-/// If the packet is longer than any packet can be, or a field of it than any field.
+/// If the packet or one of its fields exceeds the maximum length that MQTT can encode.
 pub fn encode(version: Version, packet: &Packet<'_>, out: &mut Vec<u8>) {
     match packet {
         Packet::Connect(connect) => connect::encode(connect, out),
@@ -42,9 +42,10 @@ pub fn encode(version: Version, packet: &Packet<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the packet in at most `limit` bytes: without its user properties if it would
-/// be larger, and without its reason string if it still would be. A message is never
-/// cut, and appends nothing if it is too large.
+/// Appends the encoded packet to `out`, using at most `limit` bytes.
+///
+/// To make it fit, drops first its user properties and then its reason string. A PUBLISH is never
+/// shortened. On error, `out` is unchanged.
 pub fn encode_within(
     version: Version,
     packet: &Packet<'_>,
@@ -58,21 +59,22 @@ pub fn encode_within(
     if bytes <= limit {
         return Ok(());
     }
-    let mut shorter = packet.clone();
+    let mut stripped = packet.clone();
     while bytes > limit {
         out.truncate(start);
-        if !leave_out_one(&mut shorter) {
+        if !strip_next_diagnostic(&mut stripped) {
             return Err(TooLarge { bytes, limit });
         }
-        encode(version, &shorter, out);
+        encode(version, &stripped, out);
         bytes = out.len() - start;
     }
     Ok(())
 }
 
-/// Whether there was something that the packet can do without.
-fn leave_out_one(packet: &mut Packet<'_>) -> bool {
-    let Some(diagnostics) = diagnostics_of(packet) else {
+/// Removes the user properties or, if there are none, the reason string. Returns `false` if there
+/// is nothing left to remove.
+fn strip_next_diagnostic(packet: &mut Packet<'_>) -> bool {
+    let Some(diagnostics) = diagnostics_mut(packet) else {
         return false;
     };
     if !diagnostics.user_properties.is_empty() {
@@ -82,7 +84,7 @@ fn leave_out_one(packet: &mut Packet<'_>) -> bool {
     diagnostics.reason_string.take().is_some()
 }
 
-fn diagnostics_of<'p, 'a>(packet: &'p mut Packet<'a>) -> Option<&'p mut Diagnostics<'a>> {
+fn diagnostics_mut<'p, 'a>(packet: &'p mut Packet<'a>) -> Option<&'p mut Diagnostics<'a>> {
     match packet {
         Packet::ConnAck(connack) => Some(&mut connack.diagnostics),
         Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubRel(ack) | Packet::PubComp(ack) => {

@@ -1,87 +1,87 @@
-//! Why bytes are no packet.
+//! Packet decoding errors and the MQTT reason codes that they map to.
 
 use thiserror::Error;
 
 use crate::reason::ReasonCode;
 
+/// Why a packet could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
     #[error("malformed packet: {0}")]
     Malformed(#[from] Malformed),
-    #[error("protocol error: the property 0x{id:02x} occurs twice")]
+    #[error("protocol error: duplicate property 0x{id:02x}")]
     DuplicateProperty { id: u8 },
-    #[error("malformed packet: the property 0x{id:02x} has no place in it")]
+    #[error("malformed packet: property 0x{id:02x} is not allowed in this packet type")]
     MisplacedProperty { id: u8 },
-    #[error(
-        "protocol error: the property 0x{id:02x} has the value {value}, which it must not have"
-    )]
+    #[error("protocol error: invalid value {value} for property 0x{id:02x}")]
     PropertyValue { id: u8, value: u32 },
-    #[error("protocol error: the packet names no filter")]
+    #[error("protocol error: packet contains no topic filter")]
     NoFilter,
-    #[error("protocol error: the QoS asked for is 3")]
+    #[error("protocol error: invalid requested QoS 3")]
     RequestedQoS,
-    #[error("protocol error: the retain handling is 3")]
+    #[error("protocol error: invalid Retain Handling value 3")]
     RetainHandling,
-    #[error("protocol error: the reason code 0x{code:02x} has no place in this packet")]
+    #[error("protocol error: reason code 0x{code:02x} is not allowed in this packet type")]
     ReasonCode { code: u8 },
-    #[error("protocol error: authentication data or an AUTH without a method")]
+    #[error("protocol error: authentication data or AUTH without an authentication method")]
     NoAuthMethod,
-    #[error("protocol error: version {level} of the protocol has no AUTH")]
+    #[error("protocol error: AUTH is not supported at protocol level {level}")]
     AuthInVersion3 { level: u8 },
-    #[error("the protocol is MQTT of a version that is not known, {level}")]
+    #[error("unsupported MQTT protocol level {level}")]
     UnknownVersion { level: u8 },
-    #[error("protocol error: a PUBLISH has neither a topic nor a topic alias")]
+    #[error("protocol error: PUBLISH has neither a topic nor a topic alias")]
     NoTopic,
-    #[error("protocol error: the first packet is no CONNECT")]
+    #[error("protocol error: first packet is not a CONNECT")]
     NotConnect,
-    #[error("the topic alias is 0")]
+    #[error("invalid topic alias 0")]
     TopicAliasZero,
-    #[error("the topic name is not valid: {0}")]
+    #[error("invalid topic name: {0}")]
     TopicName(&'static str),
-    #[error("a packet of {bytes} bytes exceeds the limit of {limit}")]
+    #[error("packet of {bytes} bytes exceeds the limit of {limit} bytes")]
     TooLarge { bytes: usize, limit: usize },
 }
 
-/// What no packet can look like.
+/// The ways in which a packet can be malformed (reason code 0x81).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Malformed {
-    #[error("it ends too early")]
-    Short,
-    #[error("bytes follow its end")]
+    #[error("unexpected end of packet")]
+    Truncated,
+    #[error("trailing bytes after the last field")]
     TrailingBytes,
-    #[error("a variable byte integer is longer than it may be")]
+    #[error("variable byte integer is too long or not minimally encoded")]
     VariableInteger,
-    #[error("a string is no UTF-8")]
+    #[error("string is not valid UTF-8")]
     Utf8,
-    #[error("a string holds the character U+0000")]
+    #[error("string contains U+0000")]
     Nul,
-    #[error("the packet type 0 or 15 is reserved")]
+    #[error("reserved packet type (0 or 15)")]
     ReservedType,
-    #[error("the flags of the fixed header are wrong")]
+    #[error("invalid fixed header flags")]
     Flags,
-    #[error("the QoS is 3")]
+    #[error("invalid QoS 3")]
     QoS,
-    #[error("it is a duplicate of QoS 0")]
+    #[error("DUP flag set on a QoS 0 message")]
     DuplicateQoS0,
-    #[error("the packet identifier is 0")]
+    #[error("packet identifier is 0")]
     PacketIdZero,
-    #[error("the connect flags contradict each other")]
+    #[error("invalid combination of connect flags")]
     ConnectFlags,
-    #[error("the protocol name is not MQTT")]
+    #[error("protocol name is not MQTT")]
     ProtocolName,
-    #[error("a property is not known")]
+    #[error("unknown property")]
     UnknownProperty,
     #[error("reserved bits are set")]
     ReservedBits,
-    #[error("the return code is not known")]
+    #[error("unknown return code")]
     ReturnCode,
 }
 
 impl DecodeError {
-    /// What the peer is told.
+    /// The reason code to send in the CONNACK or DISCONNECT.
     pub const fn reason(&self) -> ReasonCode {
         match self {
-            // Section 2.2.2.2 counts a foreign property as malformed, unlike a second one.
+            // MQTT 5 section 2.2.2.2: a property that is invalid for the packet type is a Malformed
+            // Packet. A duplicate property is a Protocol Error.
             Self::Malformed(_) | Self::MisplacedProperty { .. } => ReasonCode::MalformedPacket,
             Self::UnknownVersion { .. } => ReasonCode::UnsupportedProtocolVersion,
             Self::TopicName(_) => ReasonCode::TopicNameInvalid,

@@ -1,83 +1,85 @@
-//! Where one packet ends and the next begins.
+//! MQTT framing: finds packet boundaries in a byte stream from the fixed header alone.
 
 use super::error::{DecodeError, Malformed};
 
 /// The largest number that a variable byte integer can hold.
 pub const MAX_VARIABLE_INTEGER: usize = 268_435_455;
-/// The first byte and the longest length.
+/// One byte for type and flags, plus up to four for the remaining length.
 pub const MAX_FIXED_HEADER_BYTES: usize = 5;
 
-/// One packet as it came in.
+/// One complete but undecoded packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// Packet type and flags.
-    pub first: u8,
+    /// Packet type (high four bits) and flags (low four bits).
+    pub first_byte: u8,
+    /// Variable header and payload.
     pub body: &'a [u8],
 }
 
 impl Frame<'_> {
     pub const fn is_publish(self) -> bool {
-        self.first >> 4 == 3
+        self.first_byte >> 4 == 3
     }
 
-    /// SUBSCRIBE or UNSUBSCRIBE.
+    /// Whether this is a SUBSCRIBE or UNSUBSCRIBE.
     pub const fn is_subscription_change(self) -> bool {
-        matches!(self.first >> 4, 8 | 10)
+        matches!(self.first_byte >> 4, 8 | 10)
     }
 
     pub const fn is_unsubscribe(self) -> bool {
-        self.first >> 4 == 10
+        self.first_byte >> 4 == 10
     }
 
     pub const fn is_ping(self) -> bool {
-        self.first >> 4 == 12
+        self.first_byte >> 4 == 12
     }
 
     pub const fn is_disconnect(self) -> bool {
-        self.first >> 4 == 14
+        self.first_byte >> 4 == 14
     }
 
-    /// PUBACK, PUBREC or PUBCOMP: a client has taken something.
+    /// Whether this is a PUBACK, PUBREC or PUBCOMP, with which a client acknowledges a delivery.
     pub const fn is_acknowledgement(self) -> bool {
-        matches!(self.first >> 4, 4 | 5 | 7)
+        matches!(self.first_byte >> 4, 4 | 5 | 7)
     }
 
-    /// Whether it is a PUBLISH of QoS 2.
-    pub const fn is_exactly_once(self) -> bool {
-        self.first & 0b1111_0110 == 0b0011_0100
+    /// Whether this is a QoS 2 PUBLISH.
+    pub const fn is_qos2_publish(self) -> bool {
+        self.first_byte & 0b1111_0110 == 0b0011_0100
     }
 }
 
+/// The result of [`split`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Split<'a> {
-    /// The first frame, and how many bytes it took.
-    Whole { frame: Frame<'a>, bytes: usize },
-    /// More bytes are needed: so many in all, as far as that is known.
+    /// The first frame, and its size including the fixed header.
+    Complete { frame: Frame<'a>, bytes: usize },
+    /// More input is needed. `total` is the size of the frame, once its fixed header is complete.
     Partial { total: Option<usize> },
 }
 
-/// Looks for a frame at the beginning of `bytes`. A frame above `limit` is refused as
-/// soon as its length is known.
+/// Splits the first frame off `bytes`. A frame larger than `limit` is rejected as soon as its
+/// length is known.
 #[inline]
 pub fn split(bytes: &[u8], limit: usize) -> Result<Split<'_>, DecodeError> {
-    let [first, length @ ..] = bytes else {
+    let [first_byte, after_first_byte @ ..] = bytes else {
         return Ok(Split::Partial { total: None });
     };
-    let Some((remaining, length_bytes)) = variable_integer(length)? else {
+    let Some((remaining, length_bytes)) = decode_variable_integer(after_first_byte)? else {
         return Ok(Split::Partial { total: None });
     };
-    let header = 1 + length_bytes;
-    let total = header + remaining;
+    let header_bytes = 1 + length_bytes;
+    let total = header_bytes + remaining;
     if total > limit {
         return Err(DecodeError::TooLarge {
             bytes: total,
             limit,
         });
     }
-    Ok(match bytes.get(header..total) {
-        Some(body) => Split::Whole {
+    Ok(match bytes.get(header_bytes..total) {
+        Some(body) => Split::Complete {
             frame: Frame {
-                first: *first,
+                first_byte: *first_byte,
                 body,
             },
             bytes: total,
@@ -86,18 +88,18 @@ pub fn split(bytes: &[u8], limit: usize) -> Result<Split<'_>, DecodeError> {
     })
 }
 
-/// The number at the beginning of `bytes` and its length; None if it is not complete.
-/// Every number has one form: the shortest.
+/// Decodes the variable byte integer at the start of `bytes` into its value and encoded length.
+/// Returns `None` if it is incomplete, and an error if the encoding is not the shortest possible.
 #[inline]
-pub(super) fn variable_integer(bytes: &[u8]) -> Result<Option<(usize, usize)>, Malformed> {
+pub(super) fn decode_variable_integer(bytes: &[u8]) -> Result<Option<(usize, usize)>, Malformed> {
     let mut value = 0;
-    for (at, byte) in bytes.iter().take(4).enumerate() {
-        value |= usize::from(byte & 0x7f) << (7 * at);
+    for (index, byte) in bytes.iter().take(4).enumerate() {
+        value |= usize::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
-            let padded = at > 0 && *byte == 0;
+            let padded = index > 0 && *byte == 0;
             return match padded {
                 true => Err(Malformed::VariableInteger),
-                false => Ok(Some((value, at + 1))),
+                false => Ok(Some((value, index + 1))),
             };
         }
     }
@@ -107,7 +109,7 @@ pub(super) fn variable_integer(bytes: &[u8]) -> Result<Option<(usize, usize)>, M
     }
 }
 
-/// How many bytes the number takes.
+/// Encoded length of `value` as a variable byte integer.
 pub const fn variable_integer_bytes(value: usize) -> usize {
     match value {
         0..0x80 => 1,

@@ -1,13 +1,16 @@
-//! Bytes to packets and back, exactly as the standard has it.
+//! Strict encoder and decoder for MQTT 3.1, 3.1.1 and 5.0 packets.
 //!
 //! ```text
 //! bytes -- frame::split --> Frame -- decode --> Packet, borrowed from the bytes
 //! Packet -- encode --> bytes, appended to a buffer
 //! ```
 //!
-//! What must not be is refused with the reason code that a DISCONNECT or CONNACK
-//! carries. A decoded packet needs no further check of its form; the strings in it
-//! are valid MQTT strings, topics are topic names, and filters are still any string.
+//! Invalid input yields a [`DecodeError`], which maps to the reason code for the DISCONNECT or
+//! CONNACK. A decoded packet is well-formed: its strings are valid MQTT strings and its topics are
+//! valid topic names. Only the syntax of topic filters is left for the caller to check.
+//!
+//! `reader`, `writer`, `property` and `string_list` handle the field types. `decode` and `encode`
+//! dispatch to the modules named after packet types.
 
 mod acknowledgement;
 mod auth;
@@ -21,9 +24,9 @@ pub mod frame;
 mod property;
 mod publish;
 mod reader;
+mod string_list;
 mod suback;
 mod subscribe;
-mod texts;
 mod writer;
 
 #[cfg(test)]
@@ -36,9 +39,9 @@ pub use error::{DecodeError, Malformed};
 pub use property::{SubscriptionIds, UserProperties};
 pub use publish::{PublishHead, write_properties};
 use quorate_model::retained::QoS;
-pub(crate) use suback::least_suback_bytes;
-pub use texts::TextsIn;
-pub(crate) use writer::write_text;
+pub use string_list::StringListIter;
+pub(crate) use suback::min_suback_bytes;
+pub(crate) use writer::write_string;
 
 pub(crate) const fn qos_from_bits(bits: u8) -> Option<QoS> {
     match bits {

@@ -1,4 +1,5 @@
-//! The properties of MQTT 5: which there are, what they hold, which may stand where.
+//! MQTT 5 properties (section 2.2.2): identifiers, encoding, and validation against the set that a
+//! packet type allows.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -6,9 +7,9 @@ use quorate_model::retained::QoS;
 
 use super::error::{DecodeError, Malformed};
 use super::reader::Reader;
-use super::writer::{write_binary, write_text, write_variable_integer};
+use super::writer::{write_binary, write_string, write_variable_integer};
 
-/// The numbers of the standard.
+/// Property identifiers, as defined by the standard.
 pub(super) mod id {
     pub(in crate::codec) const PAYLOAD_FORMAT: u8 = 0x01;
     pub(in crate::codec) const MESSAGE_EXPIRY: u8 = 0x02;
@@ -39,10 +40,10 @@ pub(super) mod id {
     pub(in crate::codec) const SHARED_SUBSCRIPTIONS: u8 = 0x2a;
 }
 
-/// One property with its value, which is one that it may have.
+/// A property with a validated value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Property<'a> {
-    PayloadIsText(bool),
+    PayloadIsUtf8(bool),
     MessageExpiry(u32),
     ContentType(&'a str),
     ResponseTopic(&'a str),
@@ -71,39 +72,39 @@ pub(super) enum Property<'a> {
     SharedSubscriptions(bool),
 }
 
-/// A set of properties, one bit for each number.
+/// A set of property identifiers, as a bit mask.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PropertySet(u64);
 
-/// The properties of one packet, in their order.
+/// Decodes a packet's properties in order, rejecting disallowed and duplicate ones.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Properties<'a> {
+pub(super) struct PropertyReader<'a> {
     reader: Reader<'a>,
     allowed: PropertySet,
     seen: PropertySet,
-    /// All of them, as they stand in the packet.
+    /// The whole encoded property block, without its length prefix.
     pub(super) block: &'a [u8],
 }
 
 impl PropertySet {
-    pub(super) const fn of(ids: &[u8]) -> Self {
+    /// Creates the set of `ids` plus User Property, which is allowed in every property block.
+    pub(super) const fn new(ids: &[u8]) -> Self {
         let mut bits = 1 << id::USER_PROPERTY;
-        let mut at = 0;
-        while at < ids.len() {
-            bits |= 1 << ids[at];
-            at += 1;
+        let mut index = 0;
+        while index < ids.len() {
+            bits |= 1 << ids[index];
+            index += 1;
         }
         Self(bits)
     }
 
-    const fn has(self, id: u8) -> bool {
+    const fn contains(self, id: u8) -> bool {
         id < 64 && self.0 & (1 << id) != 0
     }
 }
 
-impl<'a> Properties<'a> {
-    /// Takes the block of properties off the packet. User properties are always
-    /// among the allowed.
+impl<'a> PropertyReader<'a> {
+    /// Consumes the length-prefixed property block from `packet`.
     pub(super) fn read(packet: &mut Reader<'a>, allowed: PropertySet) -> Result<Self, Malformed> {
         let length = packet.variable_integer()?;
         let block = packet.take(length)?;
@@ -123,15 +124,16 @@ impl<'a> Properties<'a> {
         if self.reader.is_empty() {
             return Ok(None);
         }
-        // The number is a variable byte integer by the letter, and below 128 in fact.
-        let number = self.reader.variable_integer()?;
-        let id = u8::try_from(number).map_err(|_| Malformed::UnknownProperty)?;
+        // The standard defines the identifier as a variable byte integer, although all defined
+        // values are below 128.
+        let raw_id = self.reader.variable_integer()?;
+        let id = u8::try_from(raw_id).map_err(|_| Malformed::UnknownProperty)?;
         let property = read_value(&mut self.reader, id)?;
-        if !self.allowed.has(id) {
+        if !self.allowed.contains(id) {
             return Err(DecodeError::MisplacedProperty { id });
         }
-        let repeats = matches!(id, id::USER_PROPERTY | id::SUBSCRIPTION_ID);
-        if self.seen.has(id) && !repeats {
+        let may_repeat = matches!(id, id::USER_PROPERTY | id::SUBSCRIPTION_ID);
+        if self.seen.contains(id) && !may_repeat {
             return Err(DecodeError::DuplicateProperty { id });
         }
         self.seen.0 |= 1 << id;
@@ -140,45 +142,51 @@ impl<'a> Properties<'a> {
 }
 
 fn read_value<'a>(reader: &mut Reader<'a>, id: u8) -> Result<Property<'a>, DecodeError> {
-    let no_zero = DecodeError::PropertyValue { id, value: 0 };
+    let zero_error = DecodeError::PropertyValue { id, value: 0 };
     Ok(match id {
-        id::PAYLOAD_FORMAT => Property::PayloadIsText(flag(reader, id)?),
+        id::PAYLOAD_FORMAT => Property::PayloadIsUtf8(read_bool(reader, id)?),
         id::MESSAGE_EXPIRY => Property::MessageExpiry(reader.u32()?),
-        id::CONTENT_TYPE => Property::ContentType(reader.text()?),
-        id::RESPONSE_TOPIC => Property::ResponseTopic(reader.text()?),
+        id::CONTENT_TYPE => Property::ContentType(reader.string()?),
+        id::RESPONSE_TOPIC => Property::ResponseTopic(reader.string()?),
         id::CORRELATION_DATA => Property::CorrelationData(reader.binary()?),
-        id::SUBSCRIPTION_ID => Property::SubscriptionId(subscription_id(reader)?.ok_or(no_zero)?),
+        id::SUBSCRIPTION_ID => {
+            Property::SubscriptionId(read_subscription_id(reader)?.ok_or(zero_error)?)
+        }
         id::SESSION_EXPIRY => Property::SessionExpiry(reader.u32()?),
-        id::ASSIGNED_CLIENT_ID => Property::AssignedClientId(reader.text()?),
+        id::ASSIGNED_CLIENT_ID => Property::AssignedClientId(reader.string()?),
         id::SERVER_KEEP_ALIVE => Property::ServerKeepAlive(reader.u16()?),
-        id::AUTH_METHOD => Property::AuthMethod(reader.text()?),
+        id::AUTH_METHOD => Property::AuthMethod(reader.string()?),
         id::AUTH_DATA => Property::AuthData(reader.binary()?),
-        id::REQUEST_PROBLEM_INFORMATION => Property::RequestProblemInformation(flag(reader, id)?),
+        id::REQUEST_PROBLEM_INFORMATION => {
+            Property::RequestProblemInformation(read_bool(reader, id)?)
+        }
         id::WILL_DELAY => Property::WillDelay(reader.u32()?),
-        id::REQUEST_RESPONSE_INFORMATION => Property::RequestResponseInformation(flag(reader, id)?),
-        id::RESPONSE_INFORMATION => Property::ResponseInformation(reader.text()?),
-        id::SERVER_REFERENCE => Property::ServerReference(reader.text()?),
-        id::REASON_STRING => Property::ReasonString(reader.text()?),
-        id::RECEIVE_MAXIMUM => Property::ReceiveMaximum(reader.non_zero_u16()?.ok_or(no_zero)?),
+        id::REQUEST_RESPONSE_INFORMATION => {
+            Property::RequestResponseInformation(read_bool(reader, id)?)
+        }
+        id::RESPONSE_INFORMATION => Property::ResponseInformation(reader.string()?),
+        id::SERVER_REFERENCE => Property::ServerReference(reader.string()?),
+        id::REASON_STRING => Property::ReasonString(reader.string()?),
+        id::RECEIVE_MAXIMUM => Property::ReceiveMaximum(reader.non_zero_u16()?.ok_or(zero_error)?),
         id::TOPIC_ALIAS_MAXIMUM => Property::TopicAliasMaximum(reader.u16()?),
-        id::TOPIC_ALIAS => Property::TopicAlias(topic_alias(reader)?),
-        id::MAXIMUM_QOS => Property::MaximumQoS(match flag(reader, id)? {
+        id::TOPIC_ALIAS => Property::TopicAlias(read_topic_alias(reader)?),
+        id::MAXIMUM_QOS => Property::MaximumQoS(match read_bool(reader, id)? {
             false => QoS::AtMostOnce,
             true => QoS::AtLeastOnce,
         }),
-        id::RETAIN_AVAILABLE => Property::RetainAvailable(flag(reader, id)?),
-        id::USER_PROPERTY => Property::User(reader.text()?, reader.text()?),
+        id::RETAIN_AVAILABLE => Property::RetainAvailable(read_bool(reader, id)?),
+        id::USER_PROPERTY => Property::User(reader.string()?, reader.string()?),
         id::MAXIMUM_PACKET_SIZE => {
-            Property::MaximumPacketSize(NonZeroU32::new(reader.u32()?).ok_or(no_zero)?)
+            Property::MaximumPacketSize(NonZeroU32::new(reader.u32()?).ok_or(zero_error)?)
         }
-        id::WILDCARD_SUBSCRIPTIONS => Property::WildcardSubscriptions(flag(reader, id)?),
-        id::SUBSCRIPTION_IDS => Property::SubscriptionIds(flag(reader, id)?),
-        id::SHARED_SUBSCRIPTIONS => Property::SharedSubscriptions(flag(reader, id)?),
+        id::WILDCARD_SUBSCRIPTIONS => Property::WildcardSubscriptions(read_bool(reader, id)?),
+        id::SUBSCRIPTION_IDS => Property::SubscriptionIds(read_bool(reader, id)?),
+        id::SHARED_SUBSCRIPTIONS => Property::SharedSubscriptions(read_bool(reader, id)?),
         _ => return Err(Malformed::UnknownProperty.into()),
     })
 }
 
-fn flag(reader: &mut Reader<'_>, id: u8) -> Result<bool, DecodeError> {
+fn read_bool(reader: &mut Reader<'_>, id: u8) -> Result<bool, DecodeError> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
@@ -189,13 +197,14 @@ fn flag(reader: &mut Reader<'_>, id: u8) -> Result<bool, DecodeError> {
     }
 }
 
-fn subscription_id(reader: &mut Reader<'_>) -> Result<Option<NonZeroU32>, Malformed> {
+fn read_subscription_id(reader: &mut Reader<'_>) -> Result<Option<NonZeroU32>, Malformed> {
     let id = reader.variable_integer()?;
     Ok(u32::try_from(id).ok().and_then(NonZeroU32::new))
 }
 
-/// 0 is no alias, and has a reason code of its own.
-fn topic_alias(reader: &mut Reader<'_>) -> Result<NonZeroU16, DecodeError> {
+/// Reads a topic alias. The invalid alias 0 gets a dedicated error because it has its own reason
+/// code.
+fn read_topic_alias(reader: &mut Reader<'_>) -> Result<NonZeroU16, DecodeError> {
     reader.non_zero_u16()?.ok_or(DecodeError::TopicAliasZero)
 }
 
@@ -203,7 +212,7 @@ impl Property<'_> {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.push(self.id());
         match *self {
-            Self::PayloadIsText(flag)
+            Self::PayloadIsUtf8(flag)
             | Self::RequestProblemInformation(flag)
             | Self::RequestResponseInformation(flag)
             | Self::RetainAvailable(flag)
@@ -211,35 +220,35 @@ impl Property<'_> {
             | Self::SubscriptionIds(flag)
             | Self::SharedSubscriptions(flag) => out.push(u8::from(flag)),
             Self::MaximumQoS(qos) => out.push(qos as u8),
-            Self::ServerKeepAlive(number) | Self::TopicAliasMaximum(number) => {
-                out.extend_from_slice(&number.to_be_bytes());
+            Self::ServerKeepAlive(value) | Self::TopicAliasMaximum(value) => {
+                out.extend_from_slice(&value.to_be_bytes());
             }
-            Self::ReceiveMaximum(number) | Self::TopicAlias(number) => {
-                out.extend_from_slice(&number.get().to_be_bytes());
+            Self::ReceiveMaximum(value) | Self::TopicAlias(value) => {
+                out.extend_from_slice(&value.get().to_be_bytes());
             }
-            Self::MessageExpiry(number) | Self::SessionExpiry(number) | Self::WillDelay(number) => {
-                out.extend_from_slice(&number.to_be_bytes());
+            Self::MessageExpiry(value) | Self::SessionExpiry(value) | Self::WillDelay(value) => {
+                out.extend_from_slice(&value.to_be_bytes());
             }
-            Self::MaximumPacketSize(number) => out.extend_from_slice(&number.get().to_be_bytes()),
-            Self::SubscriptionId(number) => write_variable_integer(out, number.get() as usize),
+            Self::MaximumPacketSize(value) => out.extend_from_slice(&value.get().to_be_bytes()),
+            Self::SubscriptionId(value) => write_variable_integer(out, value.get() as usize),
             Self::ContentType(text)
             | Self::ResponseTopic(text)
             | Self::AssignedClientId(text)
             | Self::AuthMethod(text)
             | Self::ResponseInformation(text)
             | Self::ServerReference(text)
-            | Self::ReasonString(text) => write_text(out, text),
+            | Self::ReasonString(text) => write_string(out, text),
             Self::CorrelationData(data) | Self::AuthData(data) => write_binary(out, data),
             Self::User(key, value) => {
-                write_text(out, key);
-                write_text(out, value);
+                write_string(out, key);
+                write_string(out, value);
             }
         }
     }
 
     const fn id(&self) -> u8 {
         match self {
-            Self::PayloadIsText(_) => id::PAYLOAD_FORMAT,
+            Self::PayloadIsUtf8(_) => id::PAYLOAD_FORMAT,
             Self::MessageExpiry(_) => id::MESSAGE_EXPIRY,
             Self::ContentType(_) => id::CONTENT_TYPE,
             Self::ResponseTopic(_) => id::RESPONSE_TOPIC,
@@ -270,20 +279,20 @@ impl Property<'_> {
     }
 }
 
-/// The user properties among the properties of a packet, in their order.
+/// A view of the user properties in an encoded property block, in wire order.
 #[derive(Clone, Copy, Default)]
 pub struct UserProperties<'a> {
     block: &'a [u8],
 }
 
-/// The subscription identifiers among the properties of a PUBLISH.
+/// A view of the subscription identifiers in the encoded property block of a PUBLISH.
 #[derive(Clone, Copy, Default)]
 pub struct SubscriptionIds<'a> {
     block: &'a [u8],
 }
 
-/// Walks over a block that has been decoded before, so nothing in it is wrong.
-fn walk(block: &[u8]) -> impl Iterator<Item = Property<'_>> {
+/// Iterates over a property block that has already been validated.
+fn iter_properties(block: &[u8]) -> impl Iterator<Item = Property<'_>> {
     let mut reader = Reader::new(block);
     std::iter::from_fn(move || {
         let id = reader.u8().ok()?;
@@ -293,7 +302,7 @@ fn walk(block: &[u8]) -> impl Iterator<Item = Property<'_>> {
 
 impl<'a> UserProperties<'a> {
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
-        walk(self.block).filter_map(|property| match property {
+        iter_properties(self.block).filter_map(|property| match property {
             Property::User(key, value) => Some((key, value)),
             _ => None,
         })
@@ -303,7 +312,7 @@ impl<'a> UserProperties<'a> {
         self.iter().next().is_none()
     }
 
-    /// Makes a block of these pairs in `block`, to be borrowed from it.
+    /// Encodes `pairs` into `block`, replacing its contents, and returns a view of it.
     pub fn build<'b>(
         pairs: impl IntoIterator<Item = (&'b str, &'b str)>,
         block: &'a mut Vec<u8>,
@@ -323,14 +332,14 @@ impl<'a> UserProperties<'a> {
 }
 
 impl<'a> SubscriptionIds<'a> {
-    pub(super) const fn of(properties: &Properties<'a>) -> Self {
+    pub(super) const fn from_properties(properties: &PropertyReader<'a>) -> Self {
         Self {
             block: properties.block,
         }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = NonZeroU32> + use<'a> {
-        walk(self.block).filter_map(|property| match property {
+        iter_properties(self.block).filter_map(|property| match property {
             Property::SubscriptionId(id) => Some(id),
             _ => None,
         })
@@ -340,7 +349,7 @@ impl<'a> SubscriptionIds<'a> {
         self.iter().next().is_none()
     }
 
-    /// Makes a block of these identifiers in `block`, to be borrowed from it.
+    /// Encodes `ids` into `block`, replacing its contents, and returns a view of it.
     pub fn build(ids: impl IntoIterator<Item = NonZeroU32>, block: &'a mut Vec<u8>) -> Self {
         block.clear();
         for id in ids {

@@ -1,9 +1,9 @@
-//! Takes a packet's fields off its bytes, one after the other.
+//! A bounds-checked cursor that reads MQTT data types from a packet body without copying.
 
 use std::num::NonZeroU16;
 
 use super::error::Malformed;
-use super::frame::variable_integer;
+use super::frame::decode_variable_integer;
 use crate::packet_id::PacketId;
 
 #[derive(Clone, Copy, Debug)]
@@ -22,56 +22,61 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub(super) fn u8(&mut self) -> Result<u8, Malformed> {
-        let (byte, rest) = self.rest.split_first().ok_or(Malformed::Short)?;
+        let (byte, rest) = self.rest.split_first().ok_or(Malformed::Truncated)?;
         self.rest = rest;
         Ok(*byte)
     }
 
     #[inline]
     pub(super) fn u16(&mut self) -> Result<u16, Malformed> {
-        let (bytes, rest) = self.rest.split_first_chunk().ok_or(Malformed::Short)?;
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or(Malformed::Truncated)?;
         self.rest = rest;
         Ok(u16::from_be_bytes(*bytes))
     }
 
     #[inline]
     pub(super) fn u32(&mut self) -> Result<u32, Malformed> {
-        let (bytes, rest) = self.rest.split_first_chunk().ok_or(Malformed::Short)?;
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or(Malformed::Truncated)?;
         self.rest = rest;
         Ok(u32::from_be_bytes(*bytes))
     }
 
     #[inline]
     pub(super) fn variable_integer(&mut self) -> Result<usize, Malformed> {
-        let (value, bytes) = variable_integer(self.rest)?.ok_or(Malformed::Short)?;
-        self.rest = &self.rest[bytes..];
+        let (value, len) = decode_variable_integer(self.rest)?.ok_or(Malformed::Truncated)?;
+        self.rest = &self.rest[len..];
         Ok(value)
     }
 
     #[inline]
-    pub(super) fn take(&mut self, bytes: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.rest.split_at_checked(bytes).ok_or(Malformed::Short)?;
+    pub(super) fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
+        let (head, rest) = self
+            .rest
+            .split_at_checked(len)
+            .ok_or(Malformed::Truncated)?;
         self.rest = rest;
-        Ok(taken)
+        Ok(head)
     }
 
     pub(super) fn take_rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
 
+    /// Reads Binary Data: a two-byte length followed by that many bytes.
     #[inline]
     pub(super) fn binary(&mut self) -> Result<&'a [u8], Malformed> {
-        let bytes = self.u16()?;
-        self.take(usize::from(bytes))
+        let len = self.u16()?;
+        self.take(usize::from(len))
     }
 
+    /// Reads a length-prefixed UTF-8 string, which must not contain U+0000.
     #[inline]
-    pub(super) fn text(&mut self) -> Result<&'a str, Malformed> {
+    pub(super) fn string(&mut self) -> Result<&'a str, Malformed> {
         let bytes = self.binary()?;
-        let text = str::from_utf8(bytes).map_err(|_| Malformed::Utf8)?;
-        match any(bytes, |byte| byte == 0) {
+        let string = str::from_utf8(bytes).map_err(|_| Malformed::Utf8)?;
+        match any_byte(bytes, |byte| byte == 0) {
             true => Err(Malformed::Nul),
-            false => Ok(text),
+            false => Ok(string),
         }
     }
 
@@ -84,7 +89,8 @@ impl<'a> Reader<'a> {
         self.u16().map(NonZeroU16::new)
     }
 
-    pub(super) const fn end(&self) -> Result<(), Malformed> {
+    /// Fails if any bytes are left unread.
+    pub(super) const fn expect_end(&self) -> Result<(), Malformed> {
         match self.is_empty() {
             true => Ok(()),
             false => Err(Malformed::TrailingBytes),
@@ -92,11 +98,11 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether one of the bytes is such. Looks at all of them: without a way out in the
-/// middle the compiler takes many at once, and most of the bytes here are fine.
+/// Whether any byte satisfies `predicate`. Deliberately does not short-circuit, so that the
+/// compiler can vectorise the loop; valid input has to be scanned completely anyway.
 #[inline]
-pub(super) fn any(bytes: &[u8], is_such: impl Fn(u8) -> bool) -> bool {
+pub(super) fn any_byte(bytes: &[u8], predicate: impl Fn(u8) -> bool) -> bool {
     bytes
         .iter()
-        .fold(false, |found, byte| found | is_such(*byte))
+        .fold(false, |found, byte| found | predicate(*byte))
 }

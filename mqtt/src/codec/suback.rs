@@ -1,16 +1,16 @@
-//! SUBACK and UNSUBACK.
+//! Encoding and decoding of the SUBACK and UNSUBACK packets.
 
 use super::acknowledgement::{read_diagnostics, write_diagnostics};
 use super::error::{DecodeError, Malformed};
 use super::frame::variable_integer_bytes;
 use super::reader::Reader;
-use super::writer::write_counted;
+use super::writer::write_length_prefixed;
 use crate::packet::{Diagnostics, ReasonCodes, SubAck, UnsubAck};
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
-/// The codes of a SUBACK.
-const CODES: &[ReasonCode] = &[
+/// Reason codes allowed in an MQTT 5 SUBACK.
+const SUBACK_V5_CODES: &[ReasonCode] = &[
     ReasonCode::Success,
     ReasonCode::GrantedQoS1,
     ReasonCode::GrantedQoS2,
@@ -25,7 +25,7 @@ const CODES: &[ReasonCode] = &[
     ReasonCode::WildcardSubscriptionsNotSupported,
 ];
 
-const CODES_OF_UNSUBACK: &[ReasonCode] = &[
+const UNSUBACK_CODES: &[ReasonCode] = &[
     ReasonCode::Success,
     ReasonCode::NoSubscriptionExisted,
     ReasonCode::UnspecifiedError,
@@ -35,8 +35,8 @@ const CODES_OF_UNSUBACK: &[ReasonCode] = &[
     ReasonCode::PacketIdentifierInUse,
 ];
 
-/// Version 3 grants a QoS or says that it failed.
-const CODES_OF_VERSION_3: &[ReasonCode] = &[
+/// An MQTT 3 SUBACK either grants a QoS or reports failure (0x80).
+const SUBACK_V3_CODES: &[ReasonCode] = &[
     ReasonCode::Success,
     ReasonCode::GrantedQoS1,
     ReasonCode::GrantedQoS2,
@@ -46,14 +46,14 @@ const CODES_OF_VERSION_3: &[ReasonCode] = &[
 pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<SubAck<'a>, DecodeError> {
     let mut reader = Reader::new(body);
     let packet_id = reader.packet_id()?;
-    let diagnostics = diagnostics(version, &mut reader)?;
-    let codes = match version.is_5() {
-        true => CODES,
-        false => CODES_OF_VERSION_3,
+    let diagnostics = read_diagnostics_if_v5(version, &mut reader)?;
+    let allowed_codes = match version.is_v5() {
+        true => SUBACK_V5_CODES,
+        false => SUBACK_V3_CODES,
     };
     Ok(SubAck {
         packet_id,
-        reasons: read_reasons(&mut reader, codes)?,
+        reasons: read_reasons(&mut reader, allowed_codes)?,
         diagnostics,
     })
 }
@@ -64,12 +64,12 @@ pub(super) fn decode_unsuback<'a>(
 ) -> Result<UnsubAck<'a>, DecodeError> {
     let mut reader = Reader::new(body);
     let packet_id = reader.packet_id()?;
-    let diagnostics = diagnostics(version, &mut reader)?;
-    let reasons = match version.is_5() {
-        true => read_reasons(&mut reader, CODES_OF_UNSUBACK)?,
+    let diagnostics = read_diagnostics_if_v5(version, &mut reader)?;
+    let reasons = match version.is_v5() {
+        true => read_reasons(&mut reader, UNSUBACK_CODES)?,
         false => ReasonCodes::default(),
     };
-    reader.end()?;
+    reader.expect_end()?;
     Ok(UnsubAck {
         packet_id,
         reasons,
@@ -77,49 +77,50 @@ pub(super) fn decode_unsuback<'a>(
     })
 }
 
-/// All that is left, at least one code.
+/// Reads the rest of the packet as a list of at least one reason code.
 fn read_reasons<'a>(
     reader: &mut Reader<'a>,
-    codes: &[ReasonCode],
+    allowed_codes: &[ReasonCode],
 ) -> Result<ReasonCodes<'a>, DecodeError> {
     let bytes = reader.take_rest();
     if bytes.is_empty() {
-        return Err(Malformed::Short.into());
+        return Err(Malformed::Truncated.into());
     }
-    let is_foreign = |byte: &&u8| !codes.iter().any(|code| code.byte() == **byte);
-    match bytes.iter().find(is_foreign) {
+    let is_disallowed = |byte: &&u8| !allowed_codes.iter().any(|code| code.byte() == **byte);
+    match bytes.iter().find(is_disallowed) {
         Some(code) => Err(DecodeError::ReasonCode { code: *code }),
         None => Ok(ReasonCodes { bytes }),
     }
 }
 
-fn diagnostics<'a>(
+fn read_diagnostics_if_v5<'a>(
     version: Version,
     reader: &mut Reader<'a>,
 ) -> Result<Diagnostics<'a>, DecodeError> {
-    match version.is_5() {
+    match version.is_v5() {
         true => read_diagnostics(reader),
         false => Ok(Diagnostics::default()),
     }
 }
 
-/// What a SUBACK or UNSUBACK of version 5 with so many codes takes; no older one is larger.
-pub(crate) const fn least_suback_bytes(codes: usize) -> usize {
-    // The packet id, and the length of no properties.
-    let remaining = 2 + 1 + codes;
+/// Size of an MQTT 5 SUBACK or UNSUBACK with `code_count` reason codes and no properties. The MQTT
+/// 3 equivalents are never larger.
+pub(crate) const fn min_suback_bytes(code_count: usize) -> usize {
+    // Two bytes for the packet ID and one for the length of the empty property block.
+    let remaining = 2 + 1 + code_count;
     1 + variable_integer_bytes(remaining) + remaining
 }
 
 pub(super) fn encode(version: Version, suback: &SubAck<'_>, out: &mut Vec<u8>) {
     out.push(0x90);
-    write_counted(out, |out| {
+    write_length_prefixed(out, |out| {
         out.extend_from_slice(&suback.packet_id.get().to_be_bytes());
-        if version.is_5() {
-            write_counted(out, |out| write_diagnostics(&suback.diagnostics, out));
+        if version.is_v5() {
+            write_length_prefixed(out, |out| write_diagnostics(&suback.diagnostics, out));
         }
-        // Version 3 knows one code for every failure.
+        // MQTT 3 has a single code for all failures.
         out.extend(suback.reasons.iter().map(|code| match code.is_error() {
-            true if !version.is_5() => ReasonCode::UnspecifiedError.byte(),
+            true if !version.is_v5() => ReasonCode::UnspecifiedError.byte(),
             _ => code.byte(),
         }));
     });
@@ -127,10 +128,10 @@ pub(super) fn encode(version: Version, suback: &SubAck<'_>, out: &mut Vec<u8>) {
 
 pub(super) fn encode_unsuback(version: Version, unsuback: &UnsubAck<'_>, out: &mut Vec<u8>) {
     out.push(0xb0);
-    write_counted(out, |out| {
+    write_length_prefixed(out, |out| {
         out.extend_from_slice(&unsuback.packet_id.get().to_be_bytes());
-        if version.is_5() {
-            write_counted(out, |out| write_diagnostics(&unsuback.diagnostics, out));
+        if version.is_v5() {
+            write_length_prefixed(out, |out| write_diagnostics(&unsuback.diagnostics, out));
             out.extend_from_slice(unsuback.reasons.bytes);
         }
     });

@@ -1,32 +1,34 @@
-//! SUBSCRIBE and UNSUBSCRIBE.
+//! Encoding and decoding of the SUBSCRIBE and UNSUBSCRIBE packets.
 
 use super::error::{DecodeError, Malformed};
-use super::property::{Properties, Property, PropertySet, UserProperties, id};
+use super::property::{Property, PropertyReader, PropertySet, UserProperties, id};
 use super::reader::Reader;
-use super::writer::write_counted;
-use super::{qos_from_bits, texts};
-use crate::packet::{FilterTexts, Subscribe, SubscribeRequests, SubscriptionOptions, Unsubscribe};
+use super::writer::write_length_prefixed;
+use super::{qos_from_bits, string_list};
+use crate::packet::{
+    Subscribe, SubscribeRequests, SubscriptionOptions, Unsubscribe, UnsubscribeFilters,
+};
 use crate::version::Version;
 
-pub(super) const FIRST: u8 = 0x82;
-pub(super) const FIRST_UNSUBSCRIBE: u8 = 0xa2;
+pub(super) const SUBSCRIBE_FIRST_BYTE: u8 = 0x82;
+pub(super) const UNSUBSCRIBE_FIRST_BYTE: u8 = 0xa2;
 
-const ALLOWED: PropertySet = PropertySet::of(&[id::SUBSCRIPTION_ID]);
-const ALLOWED_UNSUBSCRIBE: PropertySet = PropertySet::of(&[]);
-const RESERVED_OPTIONS: u8 = 0xc0;
+const SUBSCRIBE_PROPERTIES: PropertySet = PropertySet::new(&[id::SUBSCRIPTION_ID]);
+const UNSUBSCRIBE_PROPERTIES: PropertySet = PropertySet::new(&[]);
+const RESERVED_OPTION_BITS: u8 = 0xc0;
 
 pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Subscribe<'a>, DecodeError> {
     let mut reader = Reader::new(body);
     let packet_id = reader.packet_id()?;
     let mut subscription_id = None;
     let mut user_properties = UserProperties::default();
-    if version.is_5() {
-        let mut properties = Properties::read(&mut reader, ALLOWED)?;
+    if version.is_v5() {
+        let mut properties = PropertyReader::read(&mut reader, SUBSCRIBE_PROPERTIES)?;
         while let Some(property) = properties.next()? {
             let Property::SubscriptionId(id) = property else {
                 continue;
             };
-            // It may repeat in a PUBLISH, and nowhere else.
+            // The Subscription Identifier may be repeated only in a PUBLISH.
             if subscription_id.replace(id).is_some() {
                 let id = id::SUBSCRIPTION_ID;
                 return Err(DecodeError::DuplicateProperty { id });
@@ -38,7 +40,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Subscribe<'
     if bytes.is_empty() {
         return Err(DecodeError::NoFilter);
     }
-    texts::check(bytes, 1, |_, options| check_options(version, options))?;
+    string_list::validate(bytes, 1, |_, options| check_options(version, options))?;
     Ok(Subscribe {
         packet_id,
         subscription_id,
@@ -47,17 +49,18 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Subscribe<'
     })
 }
 
+/// Validates the subscription options byte that follows each topic filter.
 fn check_options(version: Version, options: &[u8]) -> Result<(), DecodeError> {
-    let byte = *options.first().ok_or(Malformed::Short)?;
-    let reserved = match version.is_5() {
-        true => byte & RESERVED_OPTIONS,
+    let byte = *options.first().ok_or(Malformed::Truncated)?;
+    let reserved = match version.is_v5() {
+        true => byte & RESERVED_OPTION_BITS,
         false => byte & !3,
     };
     if reserved != 0 {
         return Err(Malformed::ReservedBits.into());
     }
     if qos_from_bits(byte & 3).is_none() {
-        return Err(match version.is_5() {
+        return Err(match version.is_v5() {
             true => DecodeError::RequestedQoS,
             false => Malformed::QoS.into(),
         });
@@ -69,11 +72,11 @@ fn check_options(version: Version, options: &[u8]) -> Result<(), DecodeError> {
 }
 
 pub(super) fn encode(version: Version, subscribe: &Subscribe<'_>, out: &mut Vec<u8>) {
-    out.push(FIRST);
-    write_counted(out, |out| {
+    out.push(SUBSCRIBE_FIRST_BYTE);
+    write_length_prefixed(out, |out| {
         out.extend_from_slice(&subscribe.packet_id.get().to_be_bytes());
-        if version.is_5() {
-            write_counted(out, |out| {
+        if version.is_v5() {
+            write_length_prefixed(out, |out| {
                 if let Some(id) = subscribe.subscription_id {
                     Property::SubscriptionId(id).write(out);
                 }
@@ -91,8 +94,8 @@ pub(super) fn decode_unsubscribe<'a>(
     let mut reader = Reader::new(body);
     let packet_id = reader.packet_id()?;
     let mut user_properties = UserProperties::default();
-    if version.is_5() {
-        let mut properties = Properties::read(&mut reader, ALLOWED_UNSUBSCRIBE)?;
+    if version.is_v5() {
+        let mut properties = PropertyReader::read(&mut reader, UNSUBSCRIBE_PROPERTIES)?;
         while properties.next()?.is_some() {}
         user_properties = properties.user_properties();
     }
@@ -100,11 +103,11 @@ pub(super) fn decode_unsubscribe<'a>(
     if bytes.is_empty() {
         return Err(DecodeError::NoFilter);
     }
-    texts::check(bytes, 0, |_, _| Ok::<_, DecodeError>(()))?;
+    string_list::validate(bytes, 0, |_, _| Ok::<_, DecodeError>(()))?;
     Ok(Unsubscribe {
         packet_id,
         user_properties,
-        filters: FilterTexts { bytes },
+        filters: UnsubscribeFilters { bytes },
     })
 }
 
@@ -113,11 +116,11 @@ pub(super) fn encode_unsubscribe(
     unsubscribe: &Unsubscribe<'_>,
     out: &mut Vec<u8>,
 ) {
-    out.push(FIRST_UNSUBSCRIBE);
-    write_counted(out, |out| {
+    out.push(UNSUBSCRIBE_FIRST_BYTE);
+    write_length_prefixed(out, |out| {
         out.extend_from_slice(&unsubscribe.packet_id.get().to_be_bytes());
-        if version.is_5() {
-            write_counted(out, |out| unsubscribe.user_properties.write(out));
+        if version.is_v5() {
+            write_length_prefixed(out, |out| unsubscribe.user_properties.write(out));
         }
         out.extend_from_slice(unsubscribe.filters.bytes);
     });

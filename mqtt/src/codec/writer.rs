@@ -1,59 +1,74 @@
-//! Puts a packet's fields behind each other. Lengths that stand before what they
-//! count are set afterwards: one byte is kept free, and moved aside if more are needed.
+//! Appends MQTT data types to an output buffer.
+//!
+//! Length prefixes are filled in after their content: one byte is reserved, and the content is
+//! shifted if the length needs more.
 
 use super::frame::{MAX_VARIABLE_INTEGER, variable_integer_bytes};
 
+/// Writes a length-prefixed UTF-8 string.
+///
 /// # Panics
-/// If the text is longer than an MQTT string; what was decoded or checked is not.
-pub(crate) fn write_text(out: &mut Vec<u8>, text: &str) {
-    write_binary(out, text.as_bytes());
+/// If the string exceeds 65,535 bytes. Decoded or validated strings never do.
+pub(crate) fn write_string(out: &mut Vec<u8>, string: &str) {
+    write_binary(out, string.as_bytes());
 }
 
+/// Writes length-prefixed binary data.
+///
 /// # Panics
-/// If the data are longer than MQTT's binary data can be.
+/// If the data exceeds 65,535 bytes.
 pub(super) fn write_binary(out: &mut Vec<u8>, data: &[u8]) {
     let length = u16::try_from(data.len());
-    let length = length.unwrap_or_else(|_| panic!("{} bytes in an MQTT field", data.len()));
+    let length = length.unwrap_or_else(|_| panic!("MQTT field too long: {} bytes", data.len()));
     out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(data);
 }
 
 pub(super) fn write_variable_integer(out: &mut Vec<u8>, mut value: usize) {
-    assert!(value <= MAX_VARIABLE_INTEGER, "a length of {value}");
+    assert!(
+        value <= MAX_VARIABLE_INTEGER,
+        "variable byte integer too large: {value}"
+    );
     loop {
-        let low = (value & 0x7f) as u8;
+        let low_bits = (value & 0x7f) as u8;
         value >>= 7;
         if value == 0 {
-            return out.push(low);
+            return out.push(low_bits);
         }
-        out.push(low | 0x80);
+        out.push(low_bits | 0x80);
     }
 }
 
-/// Writes what `write` does with its length before it.
-pub(super) fn write_counted(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    let at = out.len();
+/// Calls `write` and prefixes its output with its length as a variable byte integer.
+pub(super) fn write_length_prefixed(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let prefix_index = out.len();
     out.push(0);
     write(out);
-    set_length(out, at);
+    set_length(out, prefix_index);
 }
 
-/// Sets the length of all that follows the byte at `at`, which was kept free.
-fn set_length(out: &mut Vec<u8>, at: usize) {
-    let start = at + 1;
+/// Replaces the placeholder byte at `prefix_index` with the length of everything after it.
+fn set_length(out: &mut Vec<u8>, prefix_index: usize) {
+    let start = prefix_index + 1;
     let length = out.len() - start;
-    assert!(length <= MAX_VARIABLE_INTEGER, "a length of {length}");
-    let extra = variable_integer_bytes(length) - 1;
-    if extra == 0 {
-        out[at] = length as u8;
+    assert!(
+        length <= MAX_VARIABLE_INTEGER,
+        "length too large to encode: {length}"
+    );
+    let extra_bytes = variable_integer_bytes(length) - 1;
+    if extra_bytes == 0 {
+        out[prefix_index] = length as u8;
         return;
     }
     let end = out.len();
-    out.resize(end + extra, 0);
-    out.copy_within(start..end, start + extra);
-    let mut left = length;
-    for (place, byte) in out[at..=at + extra].iter_mut().enumerate() {
-        *byte = (left & 0x7f) as u8 | u8::from(place < extra) << 7;
-        left >>= 7;
+    out.resize(end + extra_bytes, 0);
+    out.copy_within(start..end, start + extra_bytes);
+    let mut remaining = length;
+    for (index, byte) in out[prefix_index..=prefix_index + extra_bytes]
+        .iter_mut()
+        .enumerate()
+    {
+        *byte = (remaining & 0x7f) as u8 | u8::from(index < extra_bytes) << 7;
+        remaining >>= 7;
     }
 }

@@ -1,8 +1,10 @@
+//! The packets that acknowledge a QoS 1 or QoS 2 PUBLISH.
+
 use super::Diagnostics;
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 
-/// PUBACK, PUBREC, PUBREL or PUBCOMP.
+/// A PUBACK, PUBREC, PUBREL or PUBCOMP packet. All four have the same fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acknowledgement<'a> {
     pub packet_id: PacketId,

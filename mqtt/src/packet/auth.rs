@@ -1,7 +1,9 @@
-use super::{Diagnostics, Hidden};
+//! The AUTH packet (MQTT 5 only).
+
+use super::{Diagnostics, Redacted};
 use crate::reason::ReasonCode;
 
-/// A step of an authentication that takes several.
+/// One step of an enhanced authentication exchange, such as SCRAM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Auth<'a> {
     pub reason: ReasonCode,
@@ -10,13 +12,13 @@ pub struct Auth<'a> {
     pub diagnostics: Diagnostics<'a>,
 }
 
-/// Without the secrets in it: a packet can end up in a log.
+/// Redacts the authentication data, because packets may be logged.
 impl std::fmt::Debug for Auth<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Auth")
             .field("reason", &self.reason)
             .field("method", &self.method)
-            .field("data", &self.data.map(|_| Hidden))
+            .field("data", &self.data.map(|_| Redacted))
             .field("diagnostics", &self.diagnostics)
             .finish()
     }

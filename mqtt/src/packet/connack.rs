@@ -1,3 +1,5 @@
+//! The CONNACK packet, with which the server accepts or refuses a connection.
+
 use std::num::{NonZeroU16, NonZeroU32};
 
 use quorate_model::retained::QoS;
@@ -9,11 +11,12 @@ use crate::reason::ReasonCode;
 pub struct ConnAck<'a> {
     pub session_present: bool,
     pub reason: ReasonCode,
-    pub offer: ServerCapabilities<'a>,
+    pub capabilities: ServerCapabilities<'a>,
     pub diagnostics: Diagnostics<'a>,
 }
 
-/// What a server grants and takes; without a word about it, the default holds.
+/// The CONNACK properties (MQTT 5): the server's limits, features and assigned values. `Default`
+/// gives the values that the standard prescribes for absent properties.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerCapabilities<'a> {
     pub session_expiry_s: Option<u32>,
@@ -56,12 +59,12 @@ impl Default for ServerCapabilities<'_> {
 }
 
 impl ConnAck<'_> {
-    /// A refusal, which says nothing but why.
-    pub fn refusal(reason: ReasonCode) -> Self {
+    /// Creates a CONNACK with only a reason code: no session present and no properties.
+    pub fn new(reason: ReasonCode) -> Self {
         Self {
             session_present: false,
             reason,
-            offer: ServerCapabilities::default(),
+            capabilities: ServerCapabilities::default(),
             diagnostics: Diagnostics::default(),
         }
     }

@@ -1,8 +1,10 @@
+//! The CONNECT packet and the will message that it may carry.
+
 use std::num::{NonZeroU16, NonZeroU32};
 
 use quorate_model::retained::QoS;
 
-use super::Hidden;
+use super::Redacted;
 use super::publish::PublishProperties;
 use crate::codec::UserProperties;
 use crate::version::Version;
@@ -12,7 +14,7 @@ pub struct Connect<'a> {
     pub version: Version,
     /// The client is another broker (protocol level 0x83 or 0x84). Not valid in MQTT 5.
     pub is_bridge: bool,
-    /// Clean session in version 3, clean start in 5.
+    /// Clean Session in MQTT 3, Clean Start in MQTT 5.
     pub clean_start: bool,
     pub keep_alive_s: u16,
     pub client_id: &'a str,
@@ -30,7 +32,7 @@ pub struct Connect<'a> {
     pub auth_data: Option<&'a [u8]>,
 }
 
-/// What the server publishes for a client that went without a goodbye.
+/// The message that the server publishes if the connection ends without a normal DISCONNECT.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastWill<'a> {
     pub topic: &'a str,
@@ -38,12 +40,12 @@ pub struct LastWill<'a> {
     pub qos: QoS,
     pub retain: bool,
     pub delay_s: u32,
-    /// Without a topic alias or subscription identifiers.
+    /// The will properties other than the Will Delay Interval.
     pub properties: PublishProperties<'a>,
 }
 
 impl<'a> Connect<'a> {
-    /// With everything else as a client that wants nothing special has it.
+    /// Creates a CONNECT with Clean Start set and no keep-alive, will, credentials or properties.
     pub fn new(version: Version, client_id: &'a str) -> Self {
         Self {
             version,
@@ -67,7 +69,7 @@ impl<'a> Connect<'a> {
     }
 }
 
-/// Without the secrets in it: a packet can end up in a log.
+/// Redacts the password and authentication data, because packets may be logged.
 impl std::fmt::Debug for Connect<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Connect")
@@ -78,7 +80,7 @@ impl std::fmt::Debug for Connect<'_> {
             .field("client_id", &self.client_id)
             .field("will", &self.will)
             .field("user_name", &self.user_name)
-            .field("password", &self.password.map(|_| Hidden))
+            .field("password", &self.password.map(|_| Redacted))
             .field("session_expiry_s", &self.session_expiry_s)
             .field("receive_maximum", &self.receive_maximum)
             .field("maximum_packet_size", &self.maximum_packet_size)
@@ -93,7 +95,7 @@ impl std::fmt::Debug for Connect<'_> {
             )
             .field("user_properties", &self.user_properties)
             .field("auth_method", &self.auth_method)
-            .field("auth_data", &self.auth_data.map(|_| Hidden))
+            .field("auth_data", &self.auth_data.map(|_| Redacted))
             .finish()
     }
 }

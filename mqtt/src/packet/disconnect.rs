@@ -1,12 +1,14 @@
+//! The DISCONNECT packet. Only clients send it in MQTT 3; either side may in MQTT 5.
+
 use super::Diagnostics;
 use crate::reason::ReasonCode;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disconnect<'a> {
     pub reason: ReasonCode,
-    /// A client's new wish; a server never sends it.
+    /// Replaces the session expiry interval from the CONNECT. Sent only by clients.
     pub session_expiry_s: Option<u32>,
-    /// A server's alone.
+    /// Another server for the client to use. Sent only by servers.
     pub server_reference: Option<&'a str>,
     pub diagnostics: Diagnostics<'a>,
 }

@@ -1,5 +1,8 @@
-//! Packets as both versions mean them. All borrow from the bytes that they were
-//! decoded from; what version 3 lacks has its neutral value there.
+//! MQTT control packets, in one representation for all protocol versions, with a submodule per
+//! packet type.
+//!
+//! Packets borrow from the buffer they were decoded from. Fields that exist only in MQTT 5 hold
+//! their default values in MQTT 3 packets.
 
 mod acknowledgement;
 mod auth;
@@ -21,7 +24,7 @@ pub use suback::{ReasonCodes, SubAck, UnsubAck};
 pub use subscribe::{
     FilterRequest, RetainHandling, Subscribe, SubscribeRequests, SubscriptionOptions,
 };
-pub use unsubscribe::{FilterTexts, Unsubscribe};
+pub use unsubscribe::{Unsubscribe, UnsubscribeFilters};
 
 use crate::codec::UserProperties;
 
@@ -44,12 +47,12 @@ pub enum Packet<'a> {
     Auth(Auth<'a>),
 }
 
-/// Stands for a secret in debug output.
+/// Placeholder for a secret in `Debug` output.
 #[derive(Clone, Copy, Debug)]
-struct Hidden;
+struct Redacted;
 
-/// What a packet may say beside its reason code. The first to be left out of a
-/// packet that would be too large for its receiver.
+/// The optional properties that explain a reason code. They are dropped if the packet would
+/// otherwise exceed the receiver's Maximum Packet Size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Diagnostics<'a> {
     pub reason_string: Option<&'a str>,
@@ -57,7 +60,7 @@ pub struct Diagnostics<'a> {
 }
 
 impl Packet<'_> {
-    /// As the standard calls it.
+    /// The packet type's name in the MQTT standard.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Connect(_) => "CONNECT",

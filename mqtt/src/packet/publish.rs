@@ -1,3 +1,5 @@
+//! The PUBLISH packet and the properties of an application message.
+
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
@@ -10,7 +12,7 @@ pub struct Publish<'a> {
     pub duplicate: bool,
     pub qos: QoS,
     pub retain: bool,
-    /// Empty where a topic alias stands for it.
+    /// Empty if `topic_alias` refers to a topic that was set earlier.
     pub topic: &'a str,
     /// Present exactly when the QoS is above 0.
     pub packet_id: Option<PacketId>,
@@ -20,10 +22,12 @@ pub struct Publish<'a> {
     pub payload: &'a [u8],
 }
 
-/// What travels with a message to whoever receives it.
+/// The MQTT 5 properties that are forwarded with a message to its subscribers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PublishProperties<'a> {
-    pub payload_is_text: Option<bool>,
+    /// The Payload Format Indicator, if present.
+    pub payload_is_utf8: Option<bool>,
+    /// The Message Expiry Interval, in seconds.
     pub expiry_s: Option<u32>,
     pub content_type: Option<&'a str>,
     pub response_topic: Option<&'a str>,

@@ -1,8 +1,10 @@
+//! The SUBACK and UNSUBACK packets.
+
 use super::Diagnostics;
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 
-/// One code for each filter of the SUBSCRIBE, in its order.
+/// A SUBACK: one reason code per filter of the SUBSCRIBE, in the same order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubAck<'a> {
     pub packet_id: PacketId,
@@ -10,7 +12,8 @@ pub struct SubAck<'a> {
     pub diagnostics: Diagnostics<'a>,
 }
 
-/// One code for each filter of the UNSUBSCRIBE, in its order; none in version 3.
+/// An UNSUBACK: one reason code per filter of the UNSUBSCRIBE, in the same order. MQTT 3 has no
+/// codes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnsubAck<'a> {
     pub packet_id: PacketId,
@@ -18,17 +21,17 @@ pub struct UnsubAck<'a> {
     pub diagnostics: Diagnostics<'a>,
 }
 
-/// Reason codes as they stand in a packet, all of them known.
+/// A list of valid reason codes in wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReasonCodes<'a> {
     pub(crate) bytes: &'a [u8],
 }
 
 impl<'a> ReasonCodes<'a> {
-    /// None if one of them is no reason code.
+    /// Returns `None` if any byte is not a defined reason code.
     pub fn new(bytes: &'a [u8]) -> Option<Self> {
-        let known = |byte: &u8| ReasonCode::from_byte(*byte).is_some();
-        bytes.iter().all(known).then_some(Self { bytes })
+        let is_defined = |byte: &u8| ReasonCode::from_byte(*byte).is_some();
+        bytes.iter().all(is_defined).then_some(Self { bytes })
     }
 
     pub fn iter(&self) -> impl Iterator<Item = ReasonCode> + use<'a> {

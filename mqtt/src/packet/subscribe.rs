@@ -1,8 +1,10 @@
+//! The SUBSCRIBE packet, its topic filters and their subscription options.
+
 use std::num::NonZeroU32;
 
 use quorate_model::retained::QoS;
 
-use crate::codec::{TextsIn, UserProperties};
+use crate::codec::{StringListIter, UserProperties};
 use crate::packet_id::PacketId;
 use crate::version::Version;
 
@@ -14,8 +16,8 @@ pub struct Subscribe<'a> {
     pub requests: SubscribeRequests<'a>,
 }
 
-/// One filter and what its subscriber wants. The text is a valid MQTT string; whether
-/// it is a valid filter is another question.
+/// A requested topic filter and its options. The filter is a valid MQTT string, but its syntax has
+/// not been checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FilterRequest<'a> {
     pub filter: &'a str,
@@ -25,9 +27,9 @@ pub struct FilterRequest<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SubscriptionOptions {
     pub qos: QoS,
-    /// Not what the client itself published.
+    /// Do not deliver messages that this client published itself.
     pub no_local: bool,
-    /// The retain flag as the publisher set it.
+    /// Forward messages with the RETAIN flag that the publisher set.
     pub retain_as_published: bool,
     pub retain_handling: RetainHandling,
 }
@@ -36,19 +38,20 @@ pub struct SubscriptionOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetainHandling {
     Always,
+    /// Only if the subscription did not already exist.
     IfNew,
     Never,
 }
 
-/// The filters of a SUBSCRIBE, at least one, as they stand in the packet.
+/// The non-empty list of filters and options in a SUBSCRIBE, in wire format.
 #[derive(Clone, Copy, Debug)]
 pub struct SubscribeRequests<'a> {
     pub(crate) bytes: &'a [u8],
 }
 
 impl SubscriptionOptions {
-    /// What version 3 asks for, which knows the QoS alone.
-    pub const fn of_qos(qos: QoS) -> Self {
+    /// Default options with the given QoS, which is the only option in MQTT 3.
+    pub const fn from_qos(qos: QoS) -> Self {
         Self {
             qos,
             no_local: false,
@@ -82,26 +85,26 @@ impl SubscriptionOptions {
 
 impl<'a> SubscribeRequests<'a> {
     pub fn iter(&self) -> impl Iterator<Item = FilterRequest<'a>> + use<'a> {
-        // Checked when it was decoded, so nothing is left out here.
-        TextsIn::new(self.bytes, 1).filter_map(|(filter, rest)| {
-            let options = SubscriptionOptions::from_byte(*rest.first()?)?;
+        // The bytes were validated during decoding, so `filter_map` skips nothing.
+        StringListIter::new(self.bytes, 1).filter_map(|(filter, suffix)| {
+            let options = SubscriptionOptions::from_byte(*suffix.first()?)?;
             Some(FilterRequest { filter, options })
         })
     }
 
-    /// What [`write`](Self::write) wrote.
-    pub const fn of(bytes: &'a [u8]) -> Self {
+    /// Wraps bytes produced by [`write`](Self::write), without validating them.
+    pub const fn from_encoded(bytes: &'a [u8]) -> Self {
         Self { bytes }
     }
 
-    /// Writes what a SUBSCRIBE of that version carries for these filters.
+    /// Encodes `requests` as the payload of a SUBSCRIBE for `version`.
     pub fn write(
         requests: impl IntoIterator<Item = FilterRequest<'a>>,
         version: Version,
         out: &mut Vec<u8>,
     ) {
         for request in requests {
-            crate::codec::write_text(out, request.filter);
+            crate::codec::write_string(out, request.filter);
             out.push(match version {
                 Version::V5 => request.options.byte(),
                 Version::V3_1 | Version::V3_1_1 => request.options.qos as u8,

@@ -1,33 +1,36 @@
-use crate::codec::{TextsIn, UserProperties};
+//! The UNSUBSCRIBE packet and its list of topic filters.
+
+use crate::codec::{StringListIter, UserProperties};
 use crate::packet_id::PacketId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unsubscribe<'a> {
     pub packet_id: PacketId,
     pub user_properties: UserProperties<'a>,
-    pub filters: FilterTexts<'a>,
+    pub filters: UnsubscribeFilters<'a>,
 }
 
-/// The filters of an UNSUBSCRIBE, at least one, as they stand in the packet. Each is
-/// a valid MQTT string and perhaps no valid filter.
+/// The non-empty list of filters in an UNSUBSCRIBE, in wire format. Each is a valid MQTT string,
+/// but its filter syntax has not been checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FilterTexts<'a> {
+pub struct UnsubscribeFilters<'a> {
     pub(crate) bytes: &'a [u8],
 }
 
-impl<'a> FilterTexts<'a> {
+impl<'a> UnsubscribeFilters<'a> {
     pub fn iter(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        TextsIn::new(self.bytes, 0).map(|(filter, _)| filter)
+        StringListIter::new(self.bytes, 0).map(|(filter, _)| filter)
     }
 
-    /// What [`write`](Self::write) wrote.
-    pub const fn of(bytes: &'a [u8]) -> Self {
+    /// Wraps bytes produced by [`write`](Self::write), without validating them.
+    pub const fn from_encoded(bytes: &'a [u8]) -> Self {
         Self { bytes }
     }
 
+    /// Encodes `filters` as the payload of an UNSUBSCRIBE.
     pub fn write(filters: impl IntoIterator<Item = &'a str>, out: &mut Vec<u8>) {
         for filter in filters {
-            crate::codec::write_text(out, filter);
+            crate::codec::write_string(out, filter);
         }
     }
 }

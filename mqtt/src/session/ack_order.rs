@@ -1,4 +1,5 @@
-//! Ordering of PUBACKs and PUBRECs.
+//! Sends PUBACKs and PUBRECs in the order in which their PUBLISH packets arrived, as MQTT requires,
+//! even if the broker finishes processing them out of order.
 //!
 //! Each QoS 1 or 2 PUBLISH reserves a slot in the [`AckWindow`]. The ack for the oldest slot is
 //! sent at once, so in-order acks need no allocation. Other acks wait in a [`ReorderBuffer`].

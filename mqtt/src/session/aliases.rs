@@ -1,18 +1,23 @@
-//! Short numbers that stand for topics, towards a client that takes them.
+//! Assigns MQTT 5 topic aliases for messages sent to a client.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
-/// The first topics get a number and keep it: most clients receive few topics.
+/// One connection's aliases. They are assigned first come, first served and never evicted, because
+/// most clients receive few distinct topics.
 #[derive(Debug, Default)]
-pub(super) struct AliasesToClient {
+pub(super) struct OutboundAliases {
     by_topic: BTreeMap<Box<str>, NonZeroU16>,
 }
 
-impl AliasesToClient {
-    /// The alias of the topic, if it has one or there is one left, and whether the
-    /// client knows it already.
-    pub(super) fn of(&mut self, topic: &str, maximum: u16) -> Option<(NonZeroU16, bool)> {
+impl OutboundAliases {
+    /// Returns the topic's alias and whether the client already knows it. Returns `None` if the
+    /// topic has no alias and all `maximum` aliases are in use.
+    pub(super) fn get_or_assign(
+        &mut self,
+        topic: &str,
+        maximum: u16,
+    ) -> Option<(NonZeroU16, bool)> {
         if let Some(alias) = self.by_topic.get(topic) {
             return Some((*alias, true));
         }
@@ -25,8 +30,8 @@ impl AliasesToClient {
         Some((alias, false))
     }
 
-    /// Takes back the newest alias, which the client has not been told.
-    pub(super) fn forget(&mut self, topic: &str) {
+    /// Removes the most recently assigned alias, which must not have been sent to the client.
+    pub(super) fn undo_assign(&mut self, topic: &str) {
         self.by_topic.remove(topic);
     }
 }

@@ -1,4 +1,4 @@
-//! How connections and sessions end.
+//! Closing a client's connection, and then detaching or ending its session.
 
 use std::sync::Arc;
 
@@ -10,76 +10,87 @@ use super::output::{DisconnectReason, Output};
 use super::timers::{Timer, Timers};
 use super::{Phase, Session};
 use crate::message::Message;
-use crate::moment::MonotonicTime;
 use crate::packet::{Diagnostics, Disconnect, Packet};
 use crate::reason::ReasonCode;
+use crate::time::MonotonicTime;
 
-/// As an expiry it means never.
-const FOR_EVER: u32 = u32::MAX;
+/// The session expiry interval that MQTT 5 defines as unlimited.
+const NEVER_EXPIRES: u32 = u32::MAX;
 
 impl Session {
-    /// Ends the connection for something that its client did, and says what.
-    pub(super) fn refuse(
+    /// Closes the connection because of a client error. MQTT 5 clients receive a DISCONNECT with
+    /// `reason` and `reason_string`.
+    pub(super) fn close_with_error(
         &mut self,
         reason: ReasonCode,
-        why: &str,
+        reason_string: &str,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        self.say_goodbye(reason, Some(why), None, outbox)
+        self.send_disconnect_and_close(reason, Some(reason_string), None, outbox)
     }
 
+    /// Handles the broker's request to disconnect the client, and possibly to end the session.
     pub(super) fn on_disconnect(
         &mut self,
         now: MonotonicTime,
-        farewell: &DisconnectReason<'_>,
+        disconnect: &DisconnectReason<'_>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
         if self.phase == Phase::Detached {
-            return match farewell.ends_session {
+            return match disconnect.ends_session {
                 true => self.end(now),
                 false => Output::Nothing,
             };
         }
-        if farewell.ends_session {
+        if disconnect.ends_session {
             self.session_expiry_s = 0;
         }
         if self.phase == Phase::Closing {
             return Output::Nothing;
         }
-        self.say_goodbye(farewell.reason, None, farewell.server_reference, outbox)
+        self.send_disconnect_and_close(disconnect.reason, None, disconnect.server_reference, outbox)
     }
 
-    fn say_goodbye(
+    fn send_disconnect_and_close(
         &mut self,
         reason: ReasonCode,
-        why: Option<&str>,
+        reason_string: Option<&str>,
         server_reference: Option<&str>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        if self.terms.version.is_5() {
+        if self.negotiated.version.is_v5() {
             outbox.send(&Packet::Disconnect(Disconnect {
                 server_reference,
                 diagnostics: Diagnostics {
-                    reason_string: why,
+                    reason_string,
                     ..Diagnostics::default()
                 },
                 ..Disconnect::new(reason)
             }));
         }
-        self.become_closing(reason)
+        self.enter_closing(reason)
     }
 
-    /// What comes from the client from now on is not looked at.
-    pub(super) fn become_closing(&mut self, reason: ReasonCode) -> Output<'static> {
-        assert_eq!(self.phase, Phase::Attached, "closed twice");
+    /// Asks the caller to close the connection. Further packets from the client are ignored.
+    pub(super) fn enter_closing(&mut self, reason: ReasonCode) -> Output<'static> {
+        assert_eq!(
+            self.phase,
+            Phase::Attached,
+            "connection is already closing or closed"
+        );
         self.phase = Phase::Closing;
         self.timers.stop(Timer::KeepAlive);
         Output::Close(reason)
     }
 
+    /// Discards per-connection state, then detaches the session or, if its expiry interval is 0,
+    /// ends it.
     pub(super) fn on_closed(&mut self, now: MonotonicTime) -> Output<'static> {
-        assert!(self.is_attached(), "there is no connection to be closed");
-        self.undecided = 0;
+        assert!(
+            self.is_attached(),
+            "session is detached: no connection to be closed"
+        );
+        self.unacked_qos1 = 0;
         self.acks = AckWindow::default();
         if let Some(inbound) = &mut self.inbound {
             inbound.disconnect();
@@ -88,57 +99,59 @@ impl Session {
         if let Some(outbound) = &mut self.outbound {
             outbound.disconnect();
         }
-        if !self.is_lasting() {
+        if !self.outlives_connection() {
             return self.end(now);
         }
-        self.become_detached(now)
+        self.enter_detached(now)
     }
 
-    fn become_detached(&mut self, now: MonotonicTime) -> Output<'static> {
+    fn enter_detached(&mut self, now: MonotonicTime) -> Output<'static> {
         self.phase = Phase::Detached;
         self.timers = Timers::new();
-        if self.session_expiry_s != FOR_EVER {
-            let at = now.plus_seconds(self.session_expiry_s);
-            self.timers.set(Timer::SessionExpiry, at);
+        if self.session_expiry_s != NEVER_EXPIRES {
+            let deadline = now.plus_seconds(self.session_expiry_s);
+            self.timers.set(Timer::SessionExpiry, deadline);
         }
         if let Some(will) = &self.will {
             self.timers
                 .set(Timer::WillDelay, now.plus_seconds(will.delay_s));
         }
         let outbound = self.outbound.as_mut();
-        let orphans = outbound.map(|outbound| outbound.take_orphans(false));
+        let redispatch = outbound.map(|outbound| outbound.take_for_redispatch(false));
         let outbound = self.outbound.as_mut();
         let deferred = outbound.map(|outbound| outbound.defer_queued());
         self.outbound.take_if(|outbound| outbound.is_empty());
         Output::Detached {
-            orphans: orphans.unwrap_or_default(),
+            redispatch: redispatch.unwrap_or_default(),
             deferred: deferred.unwrap_or_default(),
         }
     }
 
-    /// The session is over, and its will is due whatever its delay.
+    /// Ends the session. Its will becomes due immediately, regardless of the will delay.
     pub(super) fn end(&mut self, now: MonotonicTime) -> Output<'static> {
         let outbound = self.outbound.as_mut();
-        let orphans = outbound.map(|outbound| outbound.take_orphans(true));
+        let redispatch = outbound.map(|outbound| outbound.take_for_redispatch(true));
         Output::Ended {
             will: self.take_will(now),
-            orphans: orphans.unwrap_or_default(),
+            redispatch: redispatch.unwrap_or_default(),
         }
     }
 
-    /// A detached session that nobody will come back for: its client has begun a new
-    /// one, or an administrator ended it.
+    /// Ends a detached session before it expires, because the client connected with Clean Start or
+    /// an administrator deleted it.
     ///
     /// # Panics
     /// If the session has a connection.
     pub fn discard(&mut self, now: MonotonicTime) -> Output<'static> {
-        assert!(!self.is_attached(), "the session is in use");
+        assert!(!self.is_attached(), "cannot discard: the session is in use");
         self.end(now)
     }
 
     pub(super) fn take_will(&mut self, now: MonotonicTime) -> Option<Arc<Message>> {
         self.timers.stop(Timer::WillDelay);
         let will = self.will.take()?;
-        Some(Arc::new(will.publish(now, ClientHash::of(&self.client_id))))
+        Some(Arc::new(
+            will.to_message(now, ClientHash::from_client(&self.client_id)),
+        ))
     }
 }

@@ -1,91 +1,100 @@
-//! A message for a subscriber, and what becomes of it.
+//! Types for delivering a message to one subscriber: the request ([`Delivery`]), its outcome, and
+//! the owned form in which the session queues the message or tracks it in flight.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
 use quorate_model::retained::QoS;
 
-use super::loan::DeliveryLease;
+use super::lease::DeliveryLease;
 use super::log_progress::LogPosition;
 use super::subscription_ids::SubscriptionIdList;
 use crate::message::{Message, MessageRef};
-use crate::moment::MonotonicTime;
+use crate::time::MonotonicTime;
 
-/// A group of subscribers that share messages: whoever goes leaves its messages to
-/// the others.
+/// Identifies a shared subscription group. When a member leaves, its undelivered messages go to the
+/// other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupNumber(pub NonZeroU64);
 
-/// A message, and how a subscriber gets it.
+/// A message to deliver to one subscriber, with the options of the matching subscriptions.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivery<'a> {
     pub message: &'a MessageRef<'a>,
-    /// The lower of the message's and the subscription's.
+    /// The lower of the message's QoS and the subscription's.
     pub qos: QoS,
     pub retain: bool,
     pub subscription_ids: &'a [NonZeroU32],
+    /// The group, if the message matched a shared subscription.
     pub group: Option<GroupNumber>,
-    /// Where it is in the message log, if it comes out of there.
-    pub place: Option<LogPosition>,
-    /// The same for one that a group shares.
-    pub loan: Option<&'a Arc<DeliveryLease>>,
-    /// Another node may have sent it before.
-    pub is_repeated: bool,
+    /// The message's position in the replicated message log, if a persistent session read it from
+    /// there.
+    pub log_position: Option<LogPosition>,
+    /// Set for a message that a shared subscription group read from the message log. Dropping the
+    /// lease without acking it causes redelivery.
+    pub lease: Option<&'a Arc<DeliveryLease>>,
+    /// The message may have been sent before, possibly by another node, so DUP must be set.
+    pub is_redelivery: bool,
 }
 
 impl Delivery<'_> {
+    /// The time after which the message must not be sent.
     pub(super) fn expires(&self) -> MonotonicTime {
-        match may_have_begun(self.qos, self.is_repeated) {
+        match qos2_may_be_in_progress(self.qos, self.is_redelivery) {
             true => MonotonicTime::NEVER,
-            false => self.message.traits.expires,
+            false => self.message.meta.expires,
         }
     }
 }
 
-/// Whether the receiver may have the message, and wait for its release. It would take the next one under
-/// that id for the same.
-fn may_have_begun(qos: QoS, is_repeated: bool) -> bool {
-    is_repeated && qos == QoS::ExactlyOnce
+/// Whether the client may already hold the message and be waiting for PUBREL. Such a message must
+/// not expire: the client would treat the next message with the same packet ID as a duplicate.
+fn qos2_may_be_in_progress(qos: QoS, is_redelivery: bool) -> bool {
+    is_redelivery && qos == QoS::ExactlyOnce
 }
 
-/// What became of a message.
+/// What the session did with a `Delivery`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryOutcome {
     Sent,
     Queued,
-    /// The session has it already.
-    Known,
-    /// There is no room for it. It stays in the message log.
+    /// The session already has the message at this log position.
+    Duplicate,
+    /// The client is offline or its queue is full. The message stays in the message log, to be read
+    /// again later.
     Deferred,
     Dropped(DropReason),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// QoS 0, and nobody is there.
+    /// The client is not connected, and the message is QoS 0 or the session ends with the
+    /// connection.
     Offline,
-    /// The queue is full of what must not be dropped.
+    /// The queue is full of messages that cannot be evicted.
     QueueFull,
     Expired,
-    /// The client does not take packets of that size.
+    /// The PUBLISH would exceed the client's Maximum Packet Size.
     TooLarge,
 }
 
-/// A message that waits for its receiver or for its receiver's answer.
+/// The owned form of a `Delivery`, while it is queued or awaiting acknowledgement.
 #[derive(Clone, Debug)]
 pub(super) struct OutboundMessage {
-    /// None where it can never be sent again: the session ends with the connection.
+    /// `None` if the PUBLISH will never be retransmitted, because the session ends with the
+    /// connection or the client has sent PUBREC.
     pub(super) message: Option<Arc<Message>>,
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) subscription_ids: SubscriptionIdList,
     pub(super) group: Option<GroupNumber>,
-    pub(super) place: Option<LogPosition>,
-    pub(super) loan: Option<Arc<DeliveryLease>>,
-    pub(super) is_repeated: bool,
+    pub(super) log_position: Option<LogPosition>,
+    pub(super) lease: Option<Arc<DeliveryLease>>,
+    pub(super) is_redelivery: bool,
 }
 
-/// A message of a shared subscription whose receiver is gone.
+/// A shared subscription message whose recipient has left, and which must go to another member of
+/// the group.
 #[derive(Clone, Debug)]
 pub struct Redispatch {
     pub group: GroupNumber,
@@ -93,73 +102,77 @@ pub struct Redispatch {
 }
 
 impl OutboundMessage {
-    pub(super) fn new(delivery: &Delivery<'_>, keep_message: bool) -> Self {
-        let mut kept = Self {
+    /// Copies the delivery's options. The message itself is stored only if `store_message` is set.
+    pub(super) fn new(delivery: &Delivery<'_>, store_message: bool) -> Self {
+        let mut outbound = Self {
             message: None,
             qos: delivery.qos,
             retain: delivery.retain,
             subscription_ids: SubscriptionIdList::None,
             group: delivery.group,
-            place: delivery.place,
-            loan: delivery.loan.cloned(),
-            is_repeated: delivery.is_repeated,
+            log_position: delivery.log_position,
+            lease: delivery.lease.cloned(),
+            is_redelivery: delivery.is_redelivery,
         };
-        if keep_message {
-            kept.message = Some(delivery.message.keep());
-            kept.subscription_ids = delivery.subscription_ids.into();
+        if store_message {
+            outbound.message = Some(delivery.message.to_shared());
+            outbound.subscription_ids = delivery.subscription_ids.into();
         }
-        kept
+        outbound
     }
 
-    /// What is left of a message of the log that its receiver has.
-    pub(super) const fn released(place: LogPosition) -> Self {
+    /// Placeholder for a QoS 2 log message that the client has received, so that only PUBREL and
+    /// PUBCOMP remain.
+    pub(super) const fn awaiting_release(log_position: LogPosition) -> Self {
         Self {
             message: None,
             qos: QoS::ExactlyOnce,
             retain: false,
             subscription_ids: SubscriptionIdList::None,
             group: None,
-            place: Some(place),
-            loan: None,
-            is_repeated: true,
+            log_position: Some(log_position),
+            lease: None,
+            is_redelivery: true,
         }
     }
 
-    /// Whether it waits for its turn, however many come after it.
+    /// Whether the message must not be evicted from a full queue: it has QoS 1 or 2, or comes from
+    /// the message log.
     pub(super) const fn is_reliable(&self) -> bool {
-        !matches!(self.qos, QoS::AtMostOnce) || self.place.is_some()
+        !matches!(self.qos, QoS::AtMostOnce) || self.log_position.is_some()
     }
 
-    /// Its receiver has it, or nobody can get it.
-    pub(super) fn settle(&self) {
-        if let Some(loan) = &self.loan {
-            loan.settle();
+    /// Acks the lease, if any, because the message was delivered or is undeliverable.
+    pub(super) fn ack_lease(&self) {
+        if let Some(lease) = &self.lease {
+            lease.ack();
         }
     }
 
-    /// It will never be sent again.
-    pub(super) fn forget_message(&mut self) {
-        self.settle();
-        self.loan = None;
+    /// Acks the lease and frees the message once it no longer needs to be retransmitted.
+    pub(super) fn discard_message(&mut self) {
+        self.ack_lease();
+        self.lease = None;
         self.message = None;
         self.subscription_ids = SubscriptionIdList::None;
     }
 
-    /// What it counts in a bounded queue.
-    pub(super) fn weight(&self) -> usize {
+    /// Approximate memory use, counted against the queue's byte limit.
+    pub(super) fn memory_size(&self) -> usize {
         let message = self.message.as_ref();
-        message.map_or(0, |message| message.weight()) + self.subscription_ids.weight()
+        message.map_or(0, |message| message.memory_size()) + self.subscription_ids.heap_size()
     }
 
     pub(super) fn expires(&self) -> MonotonicTime {
         let message = self.message.as_ref();
-        let message = message.filter(|_| !may_have_begun(self.qos, self.is_repeated));
-        message.map_or(MonotonicTime::NEVER, |message| message.traits().expires)
+        let message = message.filter(|_| !qos2_may_be_in_progress(self.qos, self.is_redelivery));
+        message.map_or(MonotonicTime::NEVER, |message| message.meta().expires)
     }
 
-    /// What was lent comes back by itself.
-    pub(super) fn into_orphan(self) -> Option<Redispatch> {
-        if self.loan.is_some() {
+    /// Converts a shared subscription message for redispatch. Returns `None` for a leased message,
+    /// because dropping the lease already causes redelivery.
+    pub(super) fn into_redispatch(self) -> Option<Redispatch> {
+        if self.lease.is_some() {
             return None;
         }
         Some(Redispatch {

@@ -1,8 +1,9 @@
-//! What a client may say, and what follows.
+//! Validates and handles the packets that a connected client sends, and acknowledges its publishes
+//! once the broker reports their result.
 //!
 //! ```text
-//! PUBLISH --> checked --> Output::Publish --> the broker --> Input::Verdict --> PUBACK
-//!                `--> refused: DISCONNECT, or the PUBACK says why            or PUBREC
+//! PUBLISH --> valid --> Output::Publish --> broker --> Input::PublishResult --> PUBACK or PUBREC
+//!     `-----> invalid --> DISCONNECT, or an ack with an error code
 //! ```
 
 use std::num::NonZeroU16;
@@ -12,7 +13,7 @@ use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 
 use super::ack_order::{Ack, AckSlot};
-use super::inbound::{Qos2State, Release};
+use super::inbound::{Qos2State, ReleaseOutcome};
 use super::outbox::Outbox;
 use super::output::{Accepted, AckToken, InboundPublish, Output};
 use super::{Context, Phase, Session};
@@ -21,8 +22,8 @@ use crate::packet::{Acknowledgement, Auth, Disconnect, Packet, Publish, Subscrib
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 
-/// Reasons for which only a server ends a connection.
-const OF_SERVERS: &[ReasonCode] = &[
+/// DISCONNECT reason codes that a client must not send.
+const SERVER_ONLY_DISCONNECT_CODES: &[ReasonCode] = &[
     ReasonCode::NotAuthorized,
     ReasonCode::ServerBusy,
     ReasonCode::ServerShuttingDown,
@@ -41,8 +42,8 @@ const OF_SERVERS: &[ReasonCode] = &[
     ReasonCode::WildcardSubscriptionsNotSupported,
 ];
 
-/// With which a PUBACK or PUBREC may refuse a message.
-const OF_REFUSED_MESSAGES: &[ReasonCode] = &[
+/// Error codes allowed in a PUBACK or PUBREC.
+const PUBLISH_ERROR_CODES: &[ReasonCode] = &[
     ReasonCode::UnspecifiedError,
     ReasonCode::ImplementationSpecificError,
     ReasonCode::NotAuthorized,
@@ -52,8 +53,9 @@ const OF_REFUSED_MESSAGES: &[ReasonCode] = &[
     ReasonCode::PayloadFormatInvalid,
 ];
 
-/// The client would wait for the answer for ever.
-const TOO_MANY_FILTERS: &str = "the answer to so many filters is larger than the client takes";
+/// Reason string for disconnecting a client whose SUBACK or UNSUBACK cannot be sent. It would
+/// otherwise wait indefinitely.
+const TOO_MANY_FILTERS_REASON: &str = "too many filters: ack would exceed the Maximum Packet Size";
 
 impl Session {
     pub(super) fn on_packet<'a>(
@@ -62,11 +64,11 @@ impl Session {
         packet: Packet<'a>,
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
-        // What a client sends after its end has come is not heard.
+        // Ignore packets that arrive after the session has started to close the connection.
         if self.phase != Phase::Attached {
             return Output::Nothing;
         }
-        self.heard(context.now);
+        self.record_activity(context.now);
         match packet {
             Packet::Publish(publish) => self.on_publish(context, publish, outbox),
             Packet::PubAck(ack) => {
@@ -77,8 +79,8 @@ impl Session {
             }
             Packet::PubRec(ack) => {
                 match self.on_pubrec(&ack, outbox) {
-                    // Nothing is free before that.
-                    true => Output::Received,
+                    // No send quota is freed before the checkpoint commits, so do not flush.
+                    true => Output::CheckpointNeeded,
                     false => self.flush(context, outbox),
                 }
             }
@@ -100,12 +102,12 @@ impl Session {
             }
             Packet::Auth(auth) => self.on_auth(auth, outbox),
             Packet::Connect(_) => {
-                self.refuse(ReasonCode::ProtocolError, "a second CONNECT", outbox)
+                self.close_with_error(ReasonCode::ProtocolError, "duplicate CONNECT", outbox)
             }
             Packet::ConnAck(_) | Packet::SubAck(_) | Packet::UnsubAck(_) | Packet::PingResp => self
-                .refuse(
+                .close_with_error(
                     ReasonCode::ProtocolError,
-                    "a packet that only servers send",
+                    "packet type not allowed from a client",
                     outbox,
                 ),
         }
@@ -118,180 +120,190 @@ impl Session {
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
         if publish.qos > context.limits.max_qos {
-            let why = "the QoS is above the maximum";
-            return self.refuse(ReasonCode::QoSNotSupported, why, outbox);
+            let detail = "QoS exceeds the server's Maximum QoS";
+            return self.close_with_error(ReasonCode::QoSNotSupported, detail, outbox);
         }
         if publish.retain && !context.limits.retain_available {
-            let why = "retained messages are not available";
-            return self.refuse(ReasonCode::RetainNotSupported, why, outbox);
+            let detail = "retained messages are not available";
+            return self.close_with_error(ReasonCode::RetainNotSupported, detail, outbox);
         }
         if !publish.subscription_ids.is_empty() {
-            let why = "a client's PUBLISH has a subscription identifier";
-            return self.refuse(ReasonCode::ProtocolError, why, outbox);
+            let detail = "client PUBLISH contains a subscription identifier";
+            return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
         }
         let topic_alias = publish.topic_alias;
         let mut aliased_topic = None;
         if let Some(alias) = topic_alias {
             if alias.get() > context.limits.topic_alias_maximum {
-                let why = "the topic alias is above the maximum";
-                return self.refuse(ReasonCode::TopicAliasInvalid, why, outbox);
+                let detail = "topic alias exceeds the Topic Alias Maximum";
+                return self.close_with_error(ReasonCode::TopicAliasInvalid, detail, outbox);
             }
             if publish.topic.is_empty() {
-                aliased_topic = self.inbound().topic_of(alias).cloned();
+                aliased_topic = self.inbound().resolve_alias(alias).cloned();
                 if aliased_topic.is_none() {
-                    // By the letter of the standard a protocol error.
-                    let why = "the topic alias stands for nothing";
-                    return self.refuse(ReasonCode::ProtocolError, why, outbox);
+                    // MQTT 5 section 3.3.4 specifies Protocol Error here, not Topic Alias Invalid.
+                    let detail = "unknown topic alias";
+                    return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
                 }
             } else {
                 self.inbound().set_alias(alias, publish.topic);
             }
         }
         let Some(packet_id) = publish.packet_id else {
-            return self.arrival(publish, aliased_topic, None, false, outbox);
+            return self.emit_publish(publish, aliased_topic, None, false, outbox);
         };
         if self.acks.is_full() {
-            let why = "more unacknowledged publishes than packet identifiers";
-            return self.refuse(ReasonCode::ReceiveMaximumExceeded, why, outbox);
+            let detail = "more unacknowledged publishes than packet identifiers";
+            return self.close_with_error(ReasonCode::ReceiveMaximumExceeded, detail, outbox);
         }
-        let mut ticket = self.ticket(packet_id, publish.qos);
+        let mut token = self.ack_token(packet_id, publish.qos);
         if publish.qos == QoS::ExactlyOnce
             && let Some(inbound) = &mut self.inbound
-            && let Some(fate) = inbound.repeat(packet_id, &mut self.acks)
+            && let Some(state) = inbound.check_retransmission(packet_id, &mut self.acks)
         {
-            match fate {
-                Qos2State::Undecided => {}
-                Qos2State::Decided => {
+            match state {
+                Qos2State::Pending => {}
+                Qos2State::Accepted => {
                     let slot = self.acks.reserve();
-                    self.answer(ticket, slot, ReasonCode::Success, outbox);
+                    self.send_ack_in_order(token, slot, ReasonCode::Success, outbox);
                 }
-                Qos2State::HandedOut | Qos2State::Elsewhere => {
-                    return self.arrival(publish, aliased_topic, Some(ticket), true, outbox);
+                Qos2State::DeliveredNotStored | Qos2State::Restored => {
+                    return self.emit_publish(publish, aliased_topic, Some(token), true, outbox);
                 }
             }
             return Output::Nothing;
         }
         if self.exceeds_receive_maximum() {
-            let why = "more messages are under way than the receive maximum";
-            return self.refuse(ReasonCode::ReceiveMaximumExceeded, why, outbox);
+            let detail = "unacknowledged publishes exceed the Receive Maximum";
+            return self.close_with_error(ReasonCode::ReceiveMaximumExceeded, detail, outbox);
         }
         let slot = self.acks.reserve();
-        self.undecided += u16::from(publish.qos != QoS::ExactlyOnce);
-        if let Some(reason) = refused_payload(&publish) {
-            // The connection goes on: the message was understood, only not taken.
-            self.answer(ticket, slot, reason, outbox);
+        self.unacked_qos1 += u16::from(publish.qos != QoS::ExactlyOnce);
+        if let Some(reason) = payload_format_error(&publish) {
+            // Reject only this message; the packet is well-formed, so the connection stays open.
+            self.send_ack_in_order(token, slot, reason, outbox);
             return Output::Nothing;
         }
         match publish.qos {
-            QoS::ExactlyOnce => self.inbound().take(packet_id, slot),
-            QoS::AtMostOnce | QoS::AtLeastOnce => ticket.slot = Some(slot),
+            QoS::ExactlyOnce => self.inbound().insert(packet_id, slot),
+            QoS::AtMostOnce | QoS::AtLeastOnce => token.slot = Some(slot),
         }
-        self.arrival(publish, aliased_topic, Some(ticket), false, outbox)
+        self.emit_publish(publish, aliased_topic, Some(token), false, outbox)
     }
 
-    const fn ticket(&self, packet_id: PacketId, qos: QoS) -> AckToken {
+    const fn ack_token(&self, packet_id: PacketId, qos: QoS) -> AckToken {
         AckToken {
             packet_id,
             qos,
-            connection: self.connection,
+            connection_seq: self.connection_seq,
             slot: None,
         }
     }
 
-    fn arrival<'a>(
+    /// Passes a PUBLISH to the broker. A QoS 0 message with an invalid payload closes the
+    /// connection instead, because it has no ack to carry the error.
+    fn emit_publish<'a>(
         &mut self,
         publish: Publish<'a>,
         aliased_topic: Option<Arc<str>>,
-        ticket: Option<AckToken>,
-        was_handed_out: bool,
+        token: Option<AckToken>,
+        already_delivered: bool,
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
-        if ticket.is_none() && refused_payload(&publish).is_some() {
-            let why = "the payload is said to be text and is no UTF-8";
-            return self.refuse(ReasonCode::PayloadFormatInvalid, why, outbox);
+        if token.is_none() && payload_format_error(&publish).is_some() {
+            let detail = "payload is declared as UTF-8 but is not valid UTF-8";
+            return self.close_with_error(ReasonCode::PayloadFormatInvalid, detail, outbox);
         }
         Output::Publish(InboundPublish {
             publish,
             aliased_topic,
-            ticket,
-            was_handed_out,
+            ack_token: token,
+            already_delivered,
         })
     }
 
-    /// Whether one more message would be one too many. Version 3 has no such maximum,
-    /// but no client has more messages under way than there are packet ids.
+    /// Whether one more inbound message would exceed the Receive Maximum. MQTT 3 has none, so the
+    /// number of packet IDs is the limit.
     fn exceeds_receive_maximum(&self) -> bool {
-        let maximum = self.terms.receive_maximum.unwrap_or(NonZeroU16::MAX);
+        let maximum = self.negotiated.receive_maximum.unwrap_or(NonZeroU16::MAX);
         let inbound = self.inbound.as_ref();
-        let unreleased = inbound.map_or(0, |inbound| inbound.counting());
-        usize::from(self.undecided) + unreleased >= usize::from(maximum.get())
+        let unreleased = inbound.map_or(0, |inbound| inbound.quota_used());
+        usize::from(self.unacked_qos1) + unreleased >= usize::from(maximum.get())
     }
 
-    pub(super) fn on_verdict(
+    /// Acknowledges a publish according to the broker's result, unless its connection has closed.
+    pub(super) fn on_publish_result(
         &mut self,
-        ticket: AckToken,
-        verdict: Result<Accepted, ReasonCode>,
+        token: AckToken,
+        result: Result<Accepted, ReasonCode>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        let slot = match ticket.qos {
+        let slot = match token.qos {
             QoS::ExactlyOnce => {
                 let inbound = self.inbound.as_mut();
-                inbound.and_then(|inbound| inbound.decide(ticket.packet_id, verdict.is_ok()))
+                inbound.and_then(|inbound| inbound.record_result(token.packet_id, result.is_ok()))
             }
-            // After a reconnect the client retransmits, which yields a new ticket.
-            QoS::AtMostOnce | QoS::AtLeastOnce => {
-                ticket.slot.filter(|_| ticket.connection == self.connection)
-            }
+            // After a reconnect the client retransmits, which yields a new token.
+            QoS::AtMostOnce | QoS::AtLeastOnce => token
+                .slot
+                .filter(|_| token.connection_seq == self.connection_seq),
         };
         let Some(slot) = slot.filter(|_| self.phase == Phase::Attached) else {
             return Output::Nothing;
         };
-        let reason = match verdict {
-            Ok(Accepted { is_matched: true }) => ReasonCode::Success,
-            Ok(Accepted { is_matched: false }) => ReasonCode::NoMatchingSubscribers,
-            // Version 3 has no word for it. A client that may not is told that all is
-            // well, or it would try for ever; any other may try again.
-            Err(ReasonCode::NotAuthorized) if !self.terms.version.is_5() => ReasonCode::Success,
-            Err(reason) if !self.terms.version.is_5() => return self.become_closing(reason),
-            Err(reason) => refusal_code(reason),
+        let reason = match result {
+            Ok(Accepted {
+                has_subscribers: true,
+            }) => ReasonCode::Success,
+            Ok(Accepted {
+                has_subscribers: false,
+            }) => ReasonCode::NoMatchingSubscribers,
+            // MQTT 3 acks cannot carry an error. Acknowledge an unauthorised publish, or the client
+            // would retry it forever. For other errors, disconnect so that it retries.
+            Err(ReasonCode::NotAuthorized) if !self.negotiated.version.is_v5() => {
+                ReasonCode::Success
+            }
+            Err(reason) if !self.negotiated.version.is_v5() => return self.enter_closing(reason),
+            Err(reason) => to_ack_error_code(reason),
         };
-        self.answer(ticket, slot, reason, outbox);
+        self.send_ack_in_order(token, slot, reason, outbox);
         Output::Nothing
     }
 
-    /// The message is with its receivers, and no later subscriber will get it.
-    pub(super) fn on_not_kept(
+    /// Rejects a publish that reached the current subscribers but could not be stored. For QoS 2,
+    /// remembers the delivery so that a retransmission is not delivered twice.
+    pub(super) fn on_delivered_not_stored(
         &mut self,
-        ticket: AckToken,
+        token: AckToken,
         reason: ReasonCode,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        if ticket.qos != QoS::ExactlyOnce {
-            return self.on_verdict(ticket, Err(reason), outbox);
+        if token.qos != QoS::ExactlyOnce {
+            return self.on_publish_result(token, Err(reason), outbox);
         }
         let inbound = self.inbound.as_mut();
-        let slot = inbound.and_then(|inbound| inbound.note_handed_out(ticket.packet_id));
+        let slot = inbound.and_then(|inbound| inbound.mark_delivered_not_stored(token.packet_id));
         let Some(slot) = slot.filter(|_| self.phase == Phase::Attached) else {
             return Output::Nothing;
         };
-        if !self.terms.version.is_5() {
-            return self.become_closing(reason);
+        if !self.negotiated.version.is_v5() {
+            return self.enter_closing(reason);
         }
-        self.answer(ticket, slot, refusal_code(reason), outbox);
+        self.send_ack_in_order(token, slot, to_ack_error_code(reason), outbox);
         Output::Nothing
     }
 
     /// Sends the ack and those that waited for it, or buffers it behind an earlier publish.
-    fn answer(
+    fn send_ack_in_order(
         &mut self,
-        ticket: AckToken,
+        token: AckToken,
         slot: AckSlot,
         reason: ReasonCode,
         outbox: &mut impl Outbox,
     ) {
         let ack = Ack {
-            packet_id: ticket.packet_id,
-            qos: ticket.qos,
+            packet_id: token.packet_id,
+            qos: token.qos,
             reason,
         };
         let offset = self.acks.offset(slot);
@@ -310,49 +322,52 @@ impl Session {
     fn send_ack(&mut self, ack: Ack, outbox: &mut impl Outbox) {
         let acknowledgement = Acknowledgement::new(ack.packet_id, ack.reason);
         if ack.qos != QoS::ExactlyOnce {
-            self.undecided -= 1;
+            self.unacked_qos1 -= 1;
             return outbox.send(&Packet::PubAck(acknowledgement));
         }
         if ack.reason.is_error()
             && let Some(inbound) = &mut self.inbound
         {
-            inbound.on_refusal_sent(ack.packet_id);
-            if self.is_kept {
-                inbound.sent_refusals.insert(ack.packet_id);
+            inbound.on_rejection_sent(ack.packet_id);
+            if self.is_persistent {
+                inbound.sent_rejections.insert(ack.packet_id);
             }
         }
         outbox.send(&Packet::PubRec(acknowledgement));
     }
 
-    /// Says whether the cluster has to know of it before it is answered.
+    /// Handles a PUBREC. Returns `true` if the PUBREL must wait until a checkpoint has recorded it.
     fn on_pubrec(&mut self, ack: &Acknowledgement<'_>, outbox: &mut impl Outbox) -> bool {
         let id = ack.packet_id;
-        let next_note = self.notes + 1;
+        let next_checkpoint = self.checkpoint_seq + 1;
         let outbound = self.outbound.as_mut();
-        if outbound.is_some_and(|outbound| outbound.begin_to_note(id, ack.reason, next_note)) {
+        if outbound.is_some_and(|outbound| {
+            outbound.hold_pubrel_for_checkpoint(id, ack.reason, next_checkpoint)
+        }) {
             return true;
         }
-        let answer = match &mut self.outbound {
+        let pubrel_reason = match &mut self.outbound {
             Some(outbound) => outbound.on_pubrec(id, ack.reason),
             None if ack.reason.is_error() => None,
             None => Some(ReasonCode::PacketIdentifierNotFound),
         };
-        if let Some(reason) = answer {
+        if let Some(reason) = pubrel_reason {
             outbox.send(&Packet::PubRel(Acknowledgement::new(id, reason)));
         }
         false
     }
 
-    pub(super) fn on_noted(
+    /// Sends the PUBRELs that were waiting for checkpoint `seq`, then any pending messages.
+    pub(super) fn on_checkpoint_committed(
         &mut self,
         context: Context<'_>,
-        note: u32,
+        seq: u32,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
         let outbound = self.outbound.as_mut();
-        let noted = outbound.map(|outbound| outbound.on_noted(note));
+        let releasable = outbound.map(|outbound| outbound.on_checkpoint_committed(seq));
         if self.phase == Phase::Attached {
-            for id in noted.unwrap_or_default() {
+            for id in releasable.unwrap_or_default() {
                 let release = Acknowledgement::new(id, ReasonCode::Success);
                 outbox.send(&Packet::PubRel(release));
             }
@@ -362,34 +377,37 @@ impl Session {
 
     fn on_pubrel(&mut self, id: PacketId, outbox: &mut impl Outbox) -> Output<'static> {
         let inbound = self.inbound.as_mut();
-        let release = inbound.map_or(Release::Unknown, |inbound| inbound.release(id));
+        let release = inbound.map_or(ReleaseOutcome::UnknownId, |inbound| inbound.release(id));
         let reason = match release {
-            Release::Done => ReasonCode::Success,
-            Release::Unknown => ReasonCode::PacketIdentifierNotFound,
-            // Its place in the quota is not given back before the broker has it.
-            Release::TooEarly => {
-                let why = "a PUBREL before the PUBREC that it answers";
-                return self.refuse(ReasonCode::ProtocolError, why, outbox);
+            ReleaseOutcome::Released => ReasonCode::Success,
+            ReleaseOutcome::UnknownId => ReasonCode::PacketIdentifierNotFound,
+            // Accepting this would free a Receive Maximum slot while the message is still being
+            // processed.
+            ReleaseOutcome::TooEarly => {
+                let detail = "PUBREL received before PUBREC was sent";
+                return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
             }
         };
-        let ticket = self.ticket(id, QoS::ExactlyOnce);
-        match self.is_kept {
-            // It may have been published by way of another node.
-            true => Output::Release(ticket, reason),
-            false => self.on_released(ticket, reason, outbox),
+        let token = self.ack_token(id, QoS::ExactlyOnce);
+        match self.is_persistent {
+            // Involve the cluster even for an unknown ID: the PUBLISH may have gone to another
+            // node.
+            true => Output::Release(token, reason),
+            false => self.send_pubcomp(token, reason, outbox),
         }
     }
 
-    /// Over another connection, the client asks again.
-    pub(super) fn on_released(
+    /// Sends the PUBCOMP if the PUBREL arrived on the current connection. After a reconnect, the
+    /// client retransmits the PUBREL.
+    pub(super) fn send_pubcomp(
         &mut self,
-        ticket: AckToken,
+        token: AckToken,
         reason: ReasonCode,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        if self.phase == Phase::Attached && ticket.connection == self.connection {
-            let complete = Acknowledgement::new(ticket.packet_id, reason);
-            outbox.send(&Packet::PubComp(complete));
+        if self.phase == Phase::Attached && token.connection_seq == self.connection_seq {
+            let pubcomp = Acknowledgement::new(token.packet_id, reason);
+            outbox.send(&Packet::PubComp(pubcomp));
         }
         Output::Nothing
     }
@@ -402,18 +420,25 @@ impl Session {
         for request in subscribe.requests.iter() {
             match TopicFilter::new(request.filter) {
                 Err(error) => {
-                    let why = error.to_string();
-                    return self.refuse(ReasonCode::TopicFilterInvalid, &why, outbox);
+                    let detail = error.to_string();
+                    return self.close_with_error(ReasonCode::TopicFilterInvalid, &detail, outbox);
                 }
                 Ok(filter) if request.options.no_local && filter.share_group().is_some() => {
-                    let why = "no local on a shared subscription";
-                    return self.refuse(ReasonCode::ProtocolError, why, outbox);
+                    let detail = "No Local is not allowed on a shared subscription";
+                    return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
                 }
                 Ok(_) => {}
             }
         }
-        if !self.terms.takes_codes(subscribe.requests.iter().count()) {
-            return self.refuse(ReasonCode::PacketTooLarge, TOO_MANY_FILTERS, outbox);
+        if !self
+            .negotiated
+            .fits_suback(subscribe.requests.iter().count())
+        {
+            return self.close_with_error(
+                ReasonCode::PacketTooLarge,
+                TOO_MANY_FILTERS_REASON,
+                outbox,
+            );
         }
         Output::Subscribe(subscribe)
     }
@@ -425,12 +450,19 @@ impl Session {
     ) -> Output<'a> {
         for filter in unsubscribe.filters.iter() {
             if let Err(error) = TopicFilter::new(filter) {
-                let why = error.to_string();
-                return self.refuse(ReasonCode::TopicFilterInvalid, &why, outbox);
+                let detail = error.to_string();
+                return self.close_with_error(ReasonCode::TopicFilterInvalid, &detail, outbox);
             }
         }
-        if !self.terms.takes_codes(unsubscribe.filters.iter().count()) {
-            return self.refuse(ReasonCode::PacketTooLarge, TOO_MANY_FILTERS, outbox);
+        if !self
+            .negotiated
+            .fits_suback(unsubscribe.filters.iter().count())
+        {
+            return self.close_with_error(
+                ReasonCode::PacketTooLarge,
+                TOO_MANY_FILTERS_REASON,
+                outbox,
+            );
         }
         Output::Unsubscribe(unsubscribe)
     }
@@ -443,12 +475,12 @@ impl Session {
     ) -> Output<'static> {
         match self.check_disconnect(disconnect, context.limits) {
             Ok(seconds) => self.session_expiry_s = seconds,
-            Err(why) => return self.refuse(ReasonCode::ProtocolError, why, outbox),
+            Err(detail) => return self.close_with_error(ReasonCode::ProtocolError, detail, outbox),
         }
         if disconnect.reason == ReasonCode::Success {
             self.will = None;
         }
-        self.become_closing(disconnect.reason)
+        self.enter_closing(disconnect.reason)
     }
 
     /// Discards the will if `disconnect` is going to, for a DISCONNECT that has been received but
@@ -468,44 +500,51 @@ impl Session {
         disconnect: &Disconnect<'_>,
         limits: &Limits,
     ) -> Result<u32, &'static str> {
-        if OF_SERVERS.contains(&disconnect.reason) || disconnect.server_reference.is_some() {
-            return Err("a DISCONNECT that only servers send");
+        if SERVER_ONLY_DISCONNECT_CODES.contains(&disconnect.reason)
+            || disconnect.server_reference.is_some()
+        {
+            return Err("DISCONNECT has a server-only reason code or property");
         }
         let Some(seconds) = disconnect.session_expiry_s else {
             return Ok(self.session_expiry_s);
         };
-        // Capped first: where no session is kept, the client may not have asked for 0.
+        // Apply the cap first. If the configured maximum is 0, the session's interval is 0 even
+        // though the client's CONNECT asked for more, and the client has done nothing wrong.
         let seconds = seconds.min(limits.session_expiry_max_s);
         if self.session_expiry_s == 0 && seconds > 0 {
-            return Err("a session that was to end with its connection cannot be kept");
+            return Err("session expiry interval cannot be raised from 0 in DISCONNECT");
         }
         Ok(seconds)
     }
 
     fn on_auth<'a>(&mut self, auth: Auth<'a>, outbox: &mut impl Outbox) -> Output<'a> {
-        let goes_on = matches!(
+        let is_valid_reason = matches!(
             auth.reason,
             ReasonCode::ReAuthenticate | ReasonCode::ContinueAuthentication
         );
-        if !goes_on || self.auth_method.is_none() || auth.method != self.auth_method.as_deref() {
-            let why = "an AUTH that nobody asked for, or of another method";
-            return self.refuse(ReasonCode::ProtocolError, why, outbox);
+        if !is_valid_reason
+            || self.auth_method.is_none()
+            || auth.method != self.auth_method.as_deref()
+        {
+            let detail = "unexpected AUTH or mismatched authentication method";
+            return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
         }
         Output::Authenticate(auth)
     }
 }
 
 /// Maps `reason` to an error code that a PUBACK or PUBREC may carry.
-fn refusal_code(reason: ReasonCode) -> ReasonCode {
-    match OF_REFUSED_MESSAGES.contains(&reason) {
+fn to_ack_error_code(reason: ReasonCode) -> ReasonCode {
+    match PUBLISH_ERROR_CODES.contains(&reason) {
         true => reason,
         false => ReasonCode::ImplementationSpecificError,
     }
 }
 
-/// A payload that is said to be text has to be text.
-fn refused_payload(publish: &Publish<'_>) -> Option<ReasonCode> {
-    let is_text = publish.properties.payload_is_text == Some(true);
-    let is_wrong = is_text && str::from_utf8(publish.payload).is_err();
-    is_wrong.then_some(ReasonCode::PayloadFormatInvalid)
+/// Returns an error code if the Payload Format Indicator declares UTF-8 but the payload is not
+/// valid UTF-8.
+fn payload_format_error(publish: &Publish<'_>) -> Option<ReasonCode> {
+    let declared_utf8 = publish.properties.payload_is_utf8 == Some(true);
+    let is_invalid = declared_utf8 && str::from_utf8(publish.payload).is_err();
+    is_invalid.then_some(ReasonCode::PayloadFormatInvalid)
 }

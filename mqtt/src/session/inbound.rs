@@ -1,11 +1,12 @@
-//! What a client has sent and is not done with.
+//! Session state for messages from the client: topic aliases, acks that are ready out of order, and
+//! the QoS 2 packet IDs that await PUBREL, which are used to detect retransmissions.
 //!
 //! ```text
-//! PUBLISH QoS 2 --> undecided --verdict--> decided --PUBREL--> gone
-//!                    |   ^ |                                    ^
-//!     not kept, and  |   | `------------- refused -------------'
-//!     nobody to tell v   | again
-//!                    handed out
+//! QoS 2 PUBLISH --> Pending --accepted--> Accepted --PUBREL--> removed
+//!                    |   ^ |                                      ^
+//!     delivered but  |   | `------------- rejected ---------------'
+//!     not stored     v   | retransmitted
+//!               DeliveredNotStored
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,183 +18,199 @@ use crate::packet_id::PacketId;
 
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
-    /// What the aliases of this connection stand for; alias 1 is at 0.
+    /// This connection's topic aliases, indexed by alias minus 1.
     aliases: Vec<Option<Arc<str>>>,
-    /// Messages of QoS 2 that were taken and not released: as many as there are ids, if the
-    /// client is of version 3.
-    unreleased: BTreeMap<PacketId, Taken>,
-    /// How many of them count against the receive maximum.
-    counting: usize,
+    /// QoS 2 messages that have been received but not yet released. For an MQTT 3 client, only the
+    /// number of packet IDs bounds this map.
+    unreleased: BTreeMap<PacketId, Qos2Entry>,
+    /// Number of entries that count against the Receive Maximum.
+    quota_used: usize,
+    /// Acks that are ready but must wait for those of earlier publishes.
     pub(super) early_acks: ReorderBuffer,
-    /// See [`super::Session::take_sent_refusals`].
-    pub(super) sent_refusals: BTreeSet<PacketId>,
+    /// IDs for which an error PUBREC was sent. Drained by [`super::Session::take_sent_rejections`].
+    pub(super) sent_rejections: BTreeSet<PacketId>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Taken {
-    fate: Qos2State,
-    /// Its PUBLISH came over this connection, so it waits for an answer there and
-    /// takes a place in the quota.
-    counts: bool,
-    /// Reserved for the PUBREC while this connection awaits the verdict.
+struct Qos2Entry {
+    state: Qos2State,
+    /// Whether the PUBLISH arrived on the current connection and so counts against the Receive
+    /// Maximum.
+    uses_quota: bool,
+    /// Reserved for the PUBREC while this connection awaits the publish result.
     slot: Option<AckSlot>,
 }
 
-/// What has become of a message of QoS 2.
+/// Processing state of an inbound QoS 2 message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Qos2State {
-    /// Nobody has decided about it yet.
-    Undecided,
-    Decided,
-    /// Its receivers have it, and later subscribers are not to get it. The client does not
-    /// know, and will send it again.
-    HandedOut,
-    /// The client has sent it to another node, which has handed it out, and may know that.
-    Elsewhere,
+    /// The broker has not yet reported the publish result.
+    Pending,
+    /// The broker accepted the message; only the PUBREL is outstanding.
+    Accepted,
+    /// Current subscribers received the message, but storing it failed. The client has not been
+    /// told and will retransmit it.
+    DeliveredNotStored,
+    /// Restored from a checkpoint: another node delivered the message, and the client may or may
+    /// not have received the PUBREC.
+    Restored,
 }
 
-/// What a PUBREL found.
+/// The result of handling a PUBREL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Release {
-    Done,
-    Unknown,
-    /// It comes before the PUBREC that it answers.
+pub(super) enum ReleaseOutcome {
+    Released,
+    UnknownId,
+    /// The PUBREL arrived before a successful PUBREC was sent.
     TooEarly,
 }
 
 impl Inbound {
     pub(super) fn set_alias(&mut self, alias: NonZeroU16, topic: &str) {
-        let at = usize::from(alias.get()) - 1;
-        if self.aliases.len() <= at {
-            self.aliases.resize(at + 1, None);
+        let index = usize::from(alias.get()) - 1;
+        if self.aliases.len() <= index {
+            self.aliases.resize(index + 1, None);
         }
-        if self.aliases[at].as_deref() != Some(topic) {
-            self.aliases[at] = Some(topic.into());
+        if self.aliases[index].as_deref() != Some(topic) {
+            self.aliases[index] = Some(topic.into());
         }
     }
 
-    pub(super) fn topic_of(&self, alias: NonZeroU16) -> Option<&Arc<str>> {
+    pub(super) fn resolve_alias(&self, alias: NonZeroU16) -> Option<&Arc<str>> {
         self.aliases.get(usize::from(alias.get()) - 1)?.as_ref()
     }
 
-    /// Takes note that a message came again. None if it is a new one, else what had become
-    /// of it; one that was handed out is undecided again.
-    pub(super) fn repeat(&mut self, id: PacketId, acks: &mut AckWindow) -> Option<Qos2State> {
-        let taken = self.unreleased.get_mut(&id)?;
-        self.counting += usize::from(!taken.counts);
-        taken.counts = true;
-        let fate = taken.fate;
-        if matches!(fate, Qos2State::HandedOut | Qos2State::Elsewhere) {
-            taken.fate = Qos2State::Undecided;
+    /// Returns the previous state if `id` is in use, which makes the PUBLISH a retransmission, or
+    /// `None` for a new message.
+    ///
+    /// `DeliveredNotStored` and `Restored` entries become `Pending` again, and a `Pending` entry
+    /// reserves an ack slot if it has none.
+    pub(super) fn check_retransmission(
+        &mut self,
+        id: PacketId,
+        acks: &mut AckWindow,
+    ) -> Option<Qos2State> {
+        let entry = self.unreleased.get_mut(&id)?;
+        self.quota_used += usize::from(!entry.uses_quota);
+        entry.uses_quota = true;
+        let state = entry.state;
+        if matches!(state, Qos2State::DeliveredNotStored | Qos2State::Restored) {
+            entry.state = Qos2State::Pending;
         }
-        if taken.fate == Qos2State::Undecided && taken.slot.is_none() {
-            taken.slot = Some(acks.reserve());
+        if entry.state == Qos2State::Pending && entry.slot.is_none() {
+            entry.slot = Some(acks.reserve());
         }
-        Some(fate)
+        Some(state)
     }
 
-    pub(super) fn take(&mut self, id: PacketId, slot: AckSlot) {
-        let taken = Taken {
-            fate: Qos2State::Undecided,
-            counts: true,
+    pub(super) fn insert(&mut self, id: PacketId, slot: AckSlot) {
+        let entry = Qos2Entry {
+            state: Qos2State::Pending,
+            uses_quota: true,
             slot: Some(slot),
         };
-        let before = self.unreleased.insert(id, taken);
-        assert!(before.is_none(), "{id:?} is taken twice");
-        self.counting += 1;
+        let previous = self.unreleased.insert(id, entry);
+        assert!(previous.is_none(), "{id:?} is already awaiting PUBREL");
+        self.quota_used += 1;
     }
 
-    /// Returns the slot for the PUBREC, or `None` if the PUBLISH came over an earlier connection
-    /// and has not been retransmitted yet.
-    pub(super) fn decide(&mut self, id: PacketId, is_accepted: bool) -> Option<AckSlot> {
-        let taken = self.unreleased.get_mut(&id)?;
-        let slot = taken.slot.take();
+    /// Records the publish result. Returns the slot for the PUBREC, or `None` if the PUBLISH
+    /// arrived on an earlier connection and has not been retransmitted yet.
+    pub(super) fn record_result(&mut self, id: PacketId, is_accepted: bool) -> Option<AckSlot> {
+        let entry = self.unreleased.get_mut(&id)?;
+        let slot = entry.slot.take();
         match is_accepted {
-            true => taken.fate = Qos2State::Decided,
-            // The client may use the id for another message at once.
+            true => entry.state = Qos2State::Accepted,
+            // After a rejection, the client may immediately reuse the ID for a new message.
             false => self.remove(id),
         }
         slot
     }
 
-    /// Prevents a retransmission from being delivered again. Returns the slot like `decide`.
-    pub(super) fn note_handed_out(&mut self, id: PacketId) -> Option<AckSlot> {
-        let taken = self.unreleased.get_mut(&id)?;
-        taken.fate = Qos2State::HandedOut;
-        taken.slot.take()
+    /// Prevents a retransmission from being delivered again. Returns the slot as `record_result`
+    /// does.
+    pub(super) fn mark_delivered_not_stored(&mut self, id: PacketId) -> Option<AckSlot> {
+        let entry = self.unreleased.get_mut(&id)?;
+        entry.state = Qos2State::DeliveredNotStored;
+        entry.slot.take()
     }
 
     /// An error PUBREC was sent, so the client may reuse the ID for a new message.
-    pub(super) fn on_refusal_sent(&mut self, id: PacketId) {
-        let taken = self.unreleased.get(&id);
-        if taken.is_some_and(|taken| taken.fate == Qos2State::HandedOut) {
+    pub(super) fn on_rejection_sent(&mut self, id: PacketId) {
+        let entry = self.unreleased.get(&id);
+        if entry.is_some_and(|entry| entry.state == Qos2State::DeliveredNotStored) {
             self.remove(id);
         }
     }
 
-    pub(super) fn release(&mut self, id: PacketId) -> Release {
+    pub(super) fn release(&mut self, id: PacketId) -> ReleaseOutcome {
         match self.unreleased.get(&id) {
-            None => Release::Unknown,
-            Some(taken) if matches!(taken.fate, Qos2State::Undecided | Qos2State::HandedOut) => {
-                Release::TooEarly
+            None => ReleaseOutcome::UnknownId,
+            Some(entry)
+                if matches!(
+                    entry.state,
+                    Qos2State::Pending | Qos2State::DeliveredNotStored
+                ) =>
+            {
+                ReleaseOutcome::TooEarly
             }
             Some(_) => {
                 self.remove(id);
-                Release::Done
+                ReleaseOutcome::Released
             }
         }
     }
 
-    /// The client has sent it to another node.
-    pub(super) fn resume(&mut self, id: PacketId) {
-        let taken = Taken {
-            fate: Qos2State::Elsewhere,
-            counts: false,
+    /// Restores an ID that awaits PUBREL from a checkpoint.
+    pub(super) fn restore(&mut self, id: PacketId) {
+        let entry = Qos2Entry {
+            state: Qos2State::Restored,
+            uses_quota: false,
             slot: None,
         };
-        self.unreleased.insert(id, taken);
+        self.unreleased.insert(id, entry);
     }
 
-    /// What its client has not released, without what is on its way to the receivers.
-    pub(super) fn taken(&self) -> impl Iterator<Item = PacketId> {
-        let taken = self.unreleased.iter();
-        let taken = taken.filter(|(_, it)| it.fate != Qos2State::Undecided);
-        taken.map(|(id, _)| *id)
+    /// The IDs that await PUBREL, excluding messages that are still being routed.
+    pub(super) fn awaiting_rel(&self) -> impl Iterator<Item = PacketId> {
+        let entries = self.unreleased.iter();
+        let entries = entries.filter(|(_, entry)| entry.state != Qos2State::Pending);
+        entries.map(|(id, _)| *id)
     }
 
-    pub(super) fn has_undecided(&self) -> bool {
-        let mut taken = self.unreleased.values();
-        taken.any(|it| it.fate == Qos2State::Undecided)
+    pub(super) fn has_pending(&self) -> bool {
+        let mut entries = self.unreleased.values();
+        entries.any(|entry| entry.state == Qos2State::Pending)
     }
 
-    /// Messages that this connection has seen and that were not released.
-    pub(super) const fn counting(&self) -> usize {
-        self.counting
+    /// Number of unreleased messages that count against this connection's Receive Maximum.
+    pub(super) const fn quota_used(&self) -> usize {
+        self.quota_used
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.unreleased.is_empty()
     }
 
-    /// Aliases end with their connection.
+    /// Resets per-connection state: aliases, quota and ack slots. Unreleased IDs are kept.
     pub(super) fn disconnect(&mut self) {
         self.aliases = Vec::new();
-        self.counting = 0;
+        self.quota_used = 0;
         self.early_acks = ReorderBuffer::default();
-        for taken in self.unreleased.values_mut() {
-            taken.counts = false;
-            taken.slot = None;
+        for entry in self.unreleased.values_mut() {
+            entry.uses_quota = false;
+            entry.slot = None;
         }
     }
 
     fn remove(&mut self, id: PacketId) {
-        if let Some(taken) = self.unreleased.remove(&id) {
-            self.counting -= usize::from(taken.counts);
+        if let Some(entry) = self.unreleased.remove(&id) {
+            self.quota_used -= usize::from(entry.uses_quota);
         }
     }
 
     pub(super) fn validate(&self) {
-        let counting = self.unreleased.values().filter(|taken| taken.counts);
-        assert_eq!(counting.count(), self.counting);
+        let entries_using_quota = self.unreleased.values().filter(|entry| entry.uses_quota);
+        assert_eq!(entries_using_quota.count(), self.quota_used);
     }
 }

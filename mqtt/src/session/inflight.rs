@@ -1,14 +1,18 @@
-//! Messages of QoS 1 and 2 that a client has not acknowledged, in the order in which
-//! they were first sent.
+//! Outbound QoS 1 and 2 messages that the client has not fully acknowledged, in the order in which
+//! they were first sent. Also allocates their packet IDs.
+//!
+//! A QoS 2 message from the replicated message log has an extra step: its PUBREC is checkpointed in
+//! the cluster before the PUBREL is sent, so that no other node resends the PUBLISH.
 //!
 //! ```text
-//! QoS 1: push --> Acknowledgement --PUBACK-----------------------------> gone
-//! QoS 2: push --> Receipt --PUBREC--> Completion --PUBCOMP-------------> gone
-//!                   |  `----PUBREC--> Note -- noted --^   if it is of the message log
-//!                    `------PUBREC with a refusal----------------------> gone
+//! QoS 1: push --> PubAck --PUBACK---------------------------------> removed
+//! QoS 2: push --> PubRec --PUBREC--> PubComp --PUBCOMP------------> removed
+//!                  |  |                 ^ committed
+//!                  |  `----PUBREC--> Checkpoint   (log messages only)
+//!                  `-------PUBREC with an error code--------------> removed
 //!
-//! entries: [ sent over this connection | left by an earlier one ]
-//!            first ...            sent ^                     last
+//! entries: [ sent on this connection | awaiting retransmission ]
+//!                                    ^ sent_count
 //! ```
 
 use std::collections::VecDeque;
@@ -17,45 +21,45 @@ use super::delivery::OutboundMessage;
 use super::log_progress::LogPosition;
 use crate::packet_id::PacketId;
 
-/// What the next word of the client about it should be.
+/// The event that an in-flight message is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Awaits {
-    Acknowledgement,
-    Receipt,
-    Completion,
-    /// First the cluster has to take that note.
-    Note(u32),
+pub(super) enum Awaiting {
+    PubAck,
+    PubRec,
+    PubComp,
+    /// The checkpoint with this sequence number must commit before the PUBREL is sent.
+    Checkpoint(u32),
 }
 
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) packet_id: PacketId,
-    pub(super) awaits: Awaits,
-    /// Its PUBLISH went out over this connection, so it takes a place in the quota.
-    counts: bool,
-    pub(super) kept: OutboundMessage,
+    pub(super) awaiting: Awaiting,
+    /// Whether the PUBLISH was sent on the current connection and so counts against the send quota.
+    uses_quota: bool,
+    pub(super) outbound: OutboundMessage,
 }
 
 #[derive(Debug)]
 pub(super) struct Inflight {
     entries: VecDeque<Entry>,
-    /// How many of them this connection has seen: always the first ones.
-    sent: usize,
-    /// How many of those take a place in the quota.
-    counting: usize,
+    /// Number of entries, always at the front, that have been sent on the current connection.
+    sent_count: usize,
+    /// Number of entries that count against the send quota.
+    quota_used: usize,
     next_id: PacketId,
-    /// So many ids from `next_id` on are known to be free.
-    free_ids: u16,
+    /// Number of consecutive IDs, starting at `next_id`, that are known to be free.
+    free_id_count: u16,
 }
 
 impl Inflight {
     pub(super) const fn new() -> Self {
         Self {
             entries: VecDeque::new(),
-            sent: 0,
-            counting: 0,
+            sent_count: 0,
+            quota_used: 0,
             next_id: PacketId::FIRST,
-            free_ids: 0,
+            free_id_count: 0,
         }
     }
 
@@ -63,173 +67,195 @@ impl Inflight {
         self.entries.len()
     }
 
-    /// Messages that this connection has seen and not acknowledged.
-    pub(super) const fn counting(&self) -> usize {
-        self.counting
+    /// Number of unacknowledged PUBLISH packets sent on the current connection.
+    pub(super) const fn quota_used(&self) -> usize {
+        self.quota_used
     }
 
-    /// Whether all that an earlier connection left has been sent again.
-    pub(super) fn is_caught_up(&self) -> bool {
-        self.sent == self.entries.len()
+    /// Whether every entry left by an earlier connection has been retransmitted.
+    pub(super) fn is_fully_sent(&self) -> bool {
+        self.sent_count == self.entries.len()
     }
 
-    /// A number that no message under way has. There is one: a new message is sent
-    /// while there are fewer than the quota, which is no larger than the number of ids.
-    pub(super) fn free_id(&mut self) -> PacketId {
-        assert!(self.entries.len() < usize::from(PacketId::ROUND));
-        while self.free_ids == 0 {
-            self.free_ids = self.distance_to_a_taken_id();
-            if self.free_ids == 0 {
+    /// Allocates a packet ID that is not in flight. One always exists, because new messages are
+    /// sent only below the send quota, which does not exceed the number of IDs.
+    pub(super) fn allocate_id(&mut self) -> PacketId {
+        assert!(self.entries.len() < usize::from(PacketId::SEQUENTIAL_COUNT));
+        while self.free_id_count == 0 {
+            self.free_id_count = self.distance_to_used_id();
+            if self.free_id_count == 0 {
                 self.next_id = self.next_id.next();
             }
         }
         let id = self.next_id;
         self.next_id = id.next();
-        self.free_ids -= 1;
+        self.free_id_count -= 1;
         id
     }
 
-    /// How many ids from `next_id` on are free before the first that is not. Asked once
-    /// for all of those: looking at every message for each id would take long.
-    fn distance_to_a_taken_id(&self) -> u16 {
+    /// Number of consecutive free IDs starting at `next_id`. The result is cached in
+    /// `free_id_count` to avoid scanning all entries on every allocation.
+    fn distance_to_used_id(&self) -> u16 {
         let ids = self.entries.iter().map(|entry| entry.packet_id);
-        let distances = ids.filter(|id| id.goes_round());
+        let distances = ids.filter(|id| id.is_sequential());
         let distances = distances.map(|id| self.next_id.distance(id));
-        distances.min().unwrap_or(PacketId::ROUND)
+        distances.min().unwrap_or(PacketId::SEQUENTIAL_COUNT)
     }
 
-    /// A new message that has just been sent.
-    pub(super) fn push(&mut self, packet_id: PacketId, awaits: Awaits, kept: OutboundMessage) {
-        assert!(self.is_caught_up(), "an older message has not been sent");
+    /// Adds a message that has just been sent for the first time.
+    pub(super) fn push(
+        &mut self,
+        packet_id: PacketId,
+        awaiting: Awaiting,
+        outbound: OutboundMessage,
+    ) {
+        assert!(
+            self.is_fully_sent(),
+            "new message sent before all retransmissions"
+        );
         self.entries.push_back(Entry {
             packet_id,
-            awaits,
-            counts: true,
-            kept,
+            awaiting,
+            uses_quota: true,
+            outbound,
         });
-        self.sent += 1;
-        self.counting += 1;
+        self.sent_count += 1;
+        self.quota_used += 1;
     }
 
-    /// The first that this connection has not seen.
+    /// The next entry to retransmit on the current connection.
     pub(super) fn next_unsent(&self) -> Option<&Entry> {
-        self.entries.get(self.sent)
+        self.entries.get(self.sent_count)
     }
 
-    /// It has been sent again.
+    /// Marks the entry returned by `next_unsent` as retransmitted.
     pub(super) fn mark_sent(&mut self) {
-        let entry = &mut self.entries[self.sent];
-        entry.counts = !matches!(entry.awaits, Awaits::Completion | Awaits::Note(_));
-        self.counting += usize::from(entry.counts);
-        self.sent += 1;
+        let entry = &mut self.entries[self.sent_count];
+        entry.uses_quota = !matches!(entry.awaiting, Awaiting::PubComp | Awaiting::Checkpoint(_));
+        self.quota_used += usize::from(entry.uses_quota);
+        self.sent_count += 1;
     }
 
-    /// It cannot be sent to this client.
+    /// Removes the entry returned by `next_unsent`, because it cannot be sent to this client.
     pub(super) fn drop_unsent(&mut self) {
-        self.entries.remove(self.sent);
+        self.entries.remove(self.sent_count);
     }
 
-    pub(super) fn place(&self, id: PacketId) -> Option<LogPosition> {
-        self.entries[self.find(id)?].kept.place
+    pub(super) fn log_position(&self, id: PacketId) -> Option<LogPosition> {
+        self.entries[self.find(id)?].outbound.log_position
     }
 
-    pub(super) fn awaits(&self, id: PacketId) -> Option<Awaits> {
-        self.find(id).map(|at| self.entries[at].awaits)
+    pub(super) fn awaiting(&self, id: PacketId) -> Option<Awaiting> {
+        self.find(id).map(|index| self.entries[index].awaiting)
     }
 
-    /// The client has the message for good; what is left is to release its id.
-    pub(super) fn received(&mut self, id: PacketId) {
-        if let Some(at) = self.find(id) {
-            let entry = &mut self.entries[at];
-            entry.awaits = Awaits::Completion;
-            entry.kept.forget_message();
+    /// Records a successful PUBREC. Frees the message, because only PUBREL and PUBCOMP remain.
+    pub(super) fn mark_received(&mut self, id: PacketId) {
+        if let Some(index) = self.find(id) {
+            let entry = &mut self.entries[index];
+            entry.awaiting = Awaiting::PubComp;
+            entry.outbound.discard_message();
         }
     }
 
-    /// The same, but the cluster has to know it first.
-    pub(super) fn received_and_noted_by(&mut self, id: PacketId, note: u32) {
-        self.received(id);
-        if let Some(at) = self.find(id) {
-            self.entries[at].awaits = Awaits::Note(note);
+    /// Like `mark_received`, but holds back the PUBREL until checkpoint `seq` has committed.
+    pub(super) fn mark_received_pending_checkpoint(&mut self, id: PacketId, seq: u32) {
+        self.mark_received(id);
+        if let Some(index) = self.find(id) {
+            self.entries[index].awaiting = Awaiting::Checkpoint(seq);
         }
     }
 
-    /// The cluster has taken that note. Returns the ids that are to be released over this
-    /// connection.
-    pub(super) fn on_noted(&mut self, note: u32) -> Vec<PacketId> {
-        let mut released = Vec::new();
-        for (at, entry) in self.entries.iter_mut().enumerate() {
-            if let Awaits::Note(by) = entry.awaits
-                && by <= note
+    /// Advances the entries that were waiting for checkpoint `seq` or an earlier one. Returns the
+    /// IDs that need a PUBREL now; entries that await retransmission get theirs in turn.
+    pub(super) fn on_checkpoint_committed(&mut self, seq: u32) -> Vec<PacketId> {
+        let mut releasable = Vec::new();
+        for (index, entry) in self.entries.iter_mut().enumerate() {
+            if let Awaiting::Checkpoint(required_seq) = entry.awaiting
+                && required_seq <= seq
             {
-                entry.awaits = Awaits::Completion;
-                released.extend((at < self.sent).then_some(entry.packet_id));
+                entry.awaiting = Awaiting::PubComp;
+                releasable.extend((index < self.sent_count).then_some(entry.packet_id));
             }
         }
-        released
+        releasable
     }
 
-    /// One that an earlier connection left at another node, and that is to be released.
-    pub(super) fn resume(&mut self, packet_id: PacketId, kept: OutboundMessage) {
+    /// Restores from a checkpoint a QoS 2 message that the client has received, so that its PUBREL
+    /// is retransmitted.
+    pub(super) fn restore(&mut self, packet_id: PacketId, outbound: OutboundMessage) {
         self.entries.push_back(Entry {
             packet_id,
-            awaits: Awaits::Completion,
-            counts: false,
-            kept,
+            awaiting: Awaiting::PubComp,
+            uses_quota: false,
+            outbound,
         });
     }
 
     pub(super) fn remove(&mut self, id: PacketId) -> Option<Entry> {
-        let at = self.find(id)?;
-        let entry = self.entries.remove(at)?;
-        if at < self.sent {
-            self.sent -= 1;
-            self.counting -= usize::from(entry.counts);
+        let index = self.find(id)?;
+        let entry = self.entries.remove(index)?;
+        if index < self.sent_count {
+            self.sent_count -= 1;
+            self.quota_used -= usize::from(entry.uses_quota);
         }
         Some(entry)
     }
 
+    /// Marks every entry for retransmission on the next connection.
     pub(super) fn disconnect(&mut self) {
-        self.sent = 0;
-        self.counting = 0;
+        self.sent_count = 0;
+        self.quota_used = 0;
         self.entries
             .iter_mut()
-            .for_each(|entry| entry.counts = false);
+            .for_each(|entry| entry.uses_quota = false);
     }
 
-    /// Those that `keep` does not want, in their order. Only without a connection.
+    /// Removes and returns, in order, the messages for which `keep` is false. The client must be
+    /// disconnected.
     pub(super) fn take_unless(&mut self, keep: impl Fn(&Entry) -> bool) -> Vec<OutboundMessage> {
-        assert_eq!(self.sent, 0, "the connection is still there");
-        let all = std::mem::take(&mut self.entries);
-        let (kept, others): (Vec<_>, Vec<_>) = all.into_iter().partition(keep);
-        self.entries = kept.into();
-        others.into_iter().map(|entry| entry.kept).collect()
+        assert_eq!(self.sent_count, 0, "client is still connected");
+        let entries = std::mem::take(&mut self.entries);
+        let (retained, removed): (Vec<_>, Vec<_>) = entries.into_iter().partition(keep);
+        self.entries = retained.into();
+        removed.into_iter().map(|entry| entry.outbound).collect()
     }
 
-    /// Nobody else gets them.
-    pub(super) fn settle_all(&self) {
-        self.entries.iter().for_each(|entry| entry.kept.settle());
+    /// Acks all shared subscription leases, so that the messages are not redelivered to other group
+    /// members.
+    pub(super) fn ack_all_leases(&self) {
+        self.entries
+            .iter()
+            .for_each(|entry| entry.outbound.ack_lease());
     }
 
-    /// Almost always the first: clients acknowledge in order.
+    /// Linear search. Clients acknowledge in order, so the first entry almost always matches.
     fn find(&self, id: PacketId) -> Option<usize> {
         self.entries.iter().position(|entry| entry.packet_id == id)
     }
 
     pub(super) fn validate(&self) {
-        assert!(self.sent <= self.entries.len());
-        let counting = self.entries.iter().filter(|entry| entry.counts);
-        assert_eq!(counting.count(), self.counting);
-        let beyond = self.entries.iter().skip(self.sent);
-        assert_eq!(beyond.filter(|entry| entry.counts).count(), 0);
+        assert!(self.sent_count <= self.entries.len());
+        let using_quota = self.entries.iter().filter(|entry| entry.uses_quota);
+        assert_eq!(using_quota.count(), self.quota_used);
+        let unsent = self.entries.iter().skip(self.sent_count);
+        assert_eq!(unsent.filter(|entry| entry.uses_quota).count(), 0);
         let mut ids: Vec<_> = self.entries.iter().map(|entry| entry.packet_id).collect();
         ids.sort_unstable();
         ids.dedup();
-        assert_eq!(ids.len(), self.entries.len(), "a packet id twice");
-        assert!(self.free_ids <= self.distance_to_a_taken_id());
-        let released = |entry: &Entry| matches!(entry.awaits, Awaits::Completion | Awaits::Note(_));
-        for entry in self.entries.iter().filter(|entry| released(entry)) {
-            assert!(entry.kept.message.is_none(), "kept for nobody");
+        assert_eq!(
+            ids.len(),
+            self.entries.len(),
+            "duplicate packet ID in flight"
+        );
+        assert!(self.free_id_count <= self.distance_to_used_id());
+        let is_received =
+            |entry: &Entry| matches!(entry.awaiting, Awaiting::PubComp | Awaiting::Checkpoint(_));
+        for entry in self.entries.iter().filter(|entry| is_received(entry)) {
+            assert!(
+                entry.outbound.message.is_none(),
+                "message still stored after PUBREC"
+            );
         }
     }
 }
@@ -242,31 +268,34 @@ mod tests {
     use crate::session::subscription_ids::SubscriptionIdList;
 
     fn send(inflight: &mut Inflight) -> PacketId {
-        let id = inflight.free_id();
-        let kept = OutboundMessage {
+        let id = inflight.allocate_id();
+        let outbound = OutboundMessage {
             message: None,
             qos: QoS::AtLeastOnce,
             retain: false,
             subscription_ids: SubscriptionIdList::None,
             group: None,
-            place: None,
-            loan: None,
-            is_repeated: false,
+            log_position: None,
+            lease: None,
+            is_redelivery: false,
         };
-        inflight.push(id, Awaits::Acknowledgement, kept);
+        inflight.push(id, Awaiting::PubAck, outbound);
         id
     }
 
     #[test]
-    fn ids_in_use_are_passed_over_in_every_round() {
+    fn allocation_skips_ids_in_use_after_wraparound() {
         let mut inflight = Inflight::new();
         let never_acknowledged: Vec<_> = (0..3).map(|_| send(&mut inflight)).collect();
-        let mut late = send(&mut inflight);
+        let mut previous = send(&mut inflight);
         for _ in 0..3 * usize::from(u16::MAX) {
             let id = send(&mut inflight);
-            assert!(id != late && !never_acknowledged.contains(&id), "{id:?}");
-            assert!(inflight.remove(late).is_some());
-            late = id;
+            assert!(
+                id != previous && !never_acknowledged.contains(&id),
+                "{id:?}"
+            );
+            assert!(inflight.remove(previous).is_some());
+            previous = id;
         }
         inflight.validate();
     }

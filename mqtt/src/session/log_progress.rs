@@ -1,8 +1,9 @@
-//! How far a client is with what it gets out of the message log.
+//! Tracks a persistent session's progress through the replicated message log, and computes the
+//! cursors for its checkpoints.
 //!
-//! The cluster keeps it, so that the session can go on at another node: there, a message is sent
-//! again under the id that its number gives it, and one of QoS 2 that its client is known to have
-//! is only released.
+//! Checkpoints are committed to the cluster so that the session can resume on another node. That
+//! node resends unacknowledged messages under the same packet IDs, which are derived from their
+//! offsets. For a QoS 2 message that the checkpoint lists as received, it sends only the PUBREL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,105 +12,116 @@ use quorate_model::session::Cursor;
 
 use crate::packet_id::PacketId;
 
-/// A message of the log.
+/// The location of a message in the log, and the packet ID with which it is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
     pub shard: u8,
-    pub number: Offset,
-    /// [`PacketId::of_logged`].
+    pub offset: Offset,
+    /// Derived from the shard and offset by [`PacketId::for_log_message`].
     pub packet_id: PacketId,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct LogProgress {
-    /// Taken, and not done with.
-    open: BTreeSet<LogPosition>,
-    /// Those of QoS 2 that the client has for good, until all before them are done with.
+    /// Messages that are queued or in flight.
+    outstanding: BTreeSet<LogPosition>,
+    /// QoS 2 messages for which the client has sent PUBREC. Kept until the cursor moves past them.
     received: BTreeSet<LogPosition>,
-    /// Those that the cluster may believe to be among them.
-    noted: BTreeSet<LogPosition>,
-    /// What it is told since that note.
-    told: BTreeSet<LogPosition>,
-    told_since: u32,
+    /// Messages that the cluster may currently list as received: those in the last committed
+    /// checkpoint or in any later one.
+    maybe_committed: BTreeSet<LogPosition>,
+    /// The value of `received` in the latest checkpoint.
+    last_reported: BTreeSet<LogPosition>,
+    /// Sequence number of the first checkpoint that contained the current `last_reported`.
+    last_reported_seq: u32,
 }
 
 impl LogProgress {
     pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty() && self.received.is_empty() && self.noted.is_empty()
+        self.outstanding.is_empty() && self.received.is_empty() && self.maybe_committed.is_empty()
     }
 
-    pub(super) fn take(&mut self, place: LogPosition) {
-        self.open.insert(place);
+    pub(super) fn add_outstanding(&mut self, position: LogPosition) {
+        self.outstanding.insert(position);
     }
 
-    pub(super) fn end(&mut self, place: LogPosition) {
-        self.open.remove(&place);
+    pub(super) fn remove_outstanding(&mut self, position: LogPosition) {
+        self.outstanding.remove(&position);
     }
 
-    /// Whether the client has it for good, or it is on its way.
-    pub(super) fn has(&self, place: LogPosition) -> bool {
-        self.received.contains(&place) || self.open.contains(&place)
+    /// Whether the message is outstanding or has already been received by the client.
+    pub(super) fn contains(&self, position: LogPosition) -> bool {
+        self.received.contains(&position) || self.outstanding.contains(&position)
     }
 
-    pub(super) fn receive(&mut self, place: LogPosition) {
-        self.received.insert(place);
+    pub(super) fn mark_received(&mut self, position: LogPosition) {
+        self.received.insert(position);
     }
 
-    /// As another node has left it.
-    pub(super) fn resume(&mut self, place: LogPosition) {
-        self.open.insert(place);
-        self.received.insert(place);
-        self.noted.insert(place);
+    /// Restores a message that a checkpoint lists as received but that still needs its PUBREL.
+    pub(super) fn restore(&mut self, position: LogPosition) {
+        self.outstanding.insert(position);
+        self.received.insert(position);
+        self.maybe_committed.insert(position);
     }
 
-    /// Whether the id is that of an earlier message which the cluster believes to be unreleased:
-    /// another node would release this one in its place.
-    pub(super) fn is_blocked(&self, place: LogPosition) -> bool {
-        let mut noted = self.noted.iter();
-        noted.any(|noted| noted.packet_id == place.packet_id && *noted != place)
+    /// Whether the cluster may still list another message with the same packet ID as received. If
+    /// so, this message must wait: after a failover, the PUBREL for the other message would release
+    /// this one.
+    pub(super) fn has_id_conflict(&self, position: LogPosition) -> bool {
+        let mut committed = self.maybe_committed.iter();
+        committed
+            .any(|committed| committed.packet_id == position.packet_id && *committed != position)
     }
 
-    /// What the cluster is told in that note. `ends` are the messages that the session has come
-    /// to, by shard.
-    pub(super) fn note(&mut self, note: u32, ends: &[Offset]) -> Vec<Cursor> {
-        let mut positions = Vec::with_capacity(ends.len());
-        for (shard, end) in (0..).zip(ends) {
-            let is_here = |place: &&LogPosition| place.shard == shard;
-            let first = self.open.iter().find(is_here).map(|place| place.number);
-            let next = first.map_or(*end, |first| first.min(*end));
+    /// Builds one cursor per shard for the checkpoint with sequence number `seq`. `end_offsets`
+    /// holds the offset up to which each shard has been read for this session.
+    pub(super) fn checkpoint(&mut self, seq: u32, end_offsets: &[Offset]) -> Vec<Cursor> {
+        let mut cursors = Vec::with_capacity(end_offsets.len());
+        for (shard, end_offset) in (0..).zip(end_offsets) {
+            let in_shard = |position: &&LogPosition| position.shard == shard;
+            let oldest = self
+                .outstanding
+                .iter()
+                .find(in_shard)
+                .map(|position| position.offset);
+            let next = oldest.map_or(*end_offset, |oldest| oldest.min(*end_offset));
             self.received
-                .retain(|place| place.shard != shard || place.number >= next);
-            let received = self.received.iter().filter(is_here);
-            positions.push(Cursor {
+                .retain(|position| position.shard != shard || position.offset >= next);
+            let received = self.received.iter().filter(in_shard);
+            cursors.push(Cursor {
                 shard,
                 next,
-                // All before it were handed to the client, if they were for it.
-                sent: *end,
-                received: received.map(|place| place.number).collect(),
+                // Any matching message before this offset may have been sent to the client.
+                sent: *end_offset,
+                received: received.map(|position| position.offset).collect(),
             });
         }
-        if self.told != self.received {
-            self.told = self.received.clone();
-            self.told_since = note;
+        if self.last_reported != self.received {
+            self.last_reported = self.received.clone();
+            self.last_reported_seq = seq;
         }
-        self.noted.extend(&self.told);
-        positions
+        self.maybe_committed.extend(&self.last_reported);
+        cursors
     }
 
-    /// The cluster knows what it was told in that note.
-    pub(super) fn on_noted(&mut self, note: u32) {
-        if note >= self.told_since {
-            self.noted = self.told.clone();
+    /// Handles the commit of checkpoint `seq`. If it contained `last_reported`, the cluster no
+    /// longer lists any other message as received.
+    pub(super) fn on_checkpoint_committed(&mut self, seq: u32) {
+        if seq >= self.last_reported_seq {
+            self.maybe_committed = self.last_reported.clone();
         }
     }
 
-    /// The first of each shard among them.
-    pub(super) fn first_of(places: impl Iterator<Item = LogPosition>) -> Vec<LogPosition> {
-        let mut first = BTreeMap::<u8, LogPosition>::new();
-        for place in places {
-            let known = first.entry(place.shard).or_insert(place);
-            *known = place.min(*known);
+    /// Returns the position with the lowest offset in each shard.
+    pub(super) fn first_per_shard(
+        positions: impl Iterator<Item = LogPosition>,
+    ) -> Vec<LogPosition> {
+        let mut first_by_shard = BTreeMap::<u8, LogPosition>::new();
+        for position in positions {
+            let earliest = first_by_shard.entry(position.shard).or_insert(position);
+            *earliest = position.min(*earliest);
         }
-        first.into_values().collect()
+        first_by_shard.into_values().collect()
     }
 }

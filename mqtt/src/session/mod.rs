@@ -1,50 +1,61 @@
-//! A client's session, from its CONNECT until it expires.
+//! The broker-side state machine for one client's session, from CONNECT until expiry.
 //!
-//! It knows no socket and no clock: [`Session::handle`] takes one [`Input`], puts what
-//! the client is to get into the [`Outbox`], and returns what its caller has to do.
-//! Subscriptions are not among what it holds: the caller's index has them, once.
+//! It does no I/O and reads no clock: [`Session::handle`] takes one [`Input`], writes packets for
+//! the client to the [`Outbox`], and returns an [`Output`] for the caller to act on. Subscriptions
+//! are stored in the caller's routing index, not here.
 //!
 //! ```text
-//!          open              Closed, expiry > 0
-//! Opening ------> attached ---------------------> detached
-//!                  |   ^                             |
-//!      Closed,     |   `------------ attach ---------+
-//!      expiry 0    v                                 | Tick: expired
-//!                Ended  <----------------------------'
+//!                open              Closed, expiry > 0
+//! ConnectParams ------> attached ---------------------> detached
+//!                        |   ^                             |
+//!            Closed,     |   `------------ attach ---------+
+//!            expiry 0    v                                 | Tick: expired
+//!                      Ended  <----------------------------'
 //! ```
+//!
+//! A *persistent* session is also stored in the cluster, so that it can resume on another node. It
+//! receives messages from the replicated, sharded *message log* and periodically commits its
+//! progress in a *checkpoint*.
+//!
+//! - Interface: `output`, `outbox`, `delivery`.
+//! - Lifecycle: `connect`, `negotiated`, `closing`, `timers`, `will`.
+//! - Client to broker: `from_client`, `inbound`, `ack_order`.
+//! - Broker to client: `outbound`, `queue`, `inflight`, `transmit`, `aliases`, `subscription_ids`.
+//! - Message log: `log_progress`, `lease`.
 
 mod ack_order;
 mod aliases;
 mod closing;
+mod connect;
 mod delivery;
 mod from_client;
 mod inbound;
 mod inflight;
-mod loan;
+mod lease;
 mod log_progress;
-mod opening;
+mod negotiated;
 mod outbound;
 mod outbox;
 mod output;
 mod queue;
-mod sending;
 mod subscription_ids;
-mod terms;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod transmit;
 mod will;
 
 use std::sync::Arc;
 
 use ack_order::AckWindow;
-use aliases::AliasesToClient;
+use aliases::OutboundAliases;
+pub use connect::{ConnectParams, ConnectRefusal};
 pub use delivery::{Delivery, DeliveryOutcome, DropReason, GroupNumber, Redispatch};
 use inbound::Inbound;
-pub use loan::{AckLedger, DeliveryLease};
+pub use lease::{AckLedger, DeliveryLease};
 pub use log_progress::LogPosition;
 use log_progress::LogProgress;
-pub use opening::{ConnectParams, ConnectRefusal};
+pub use negotiated::NegotiatedLimits;
 use outbound::Outbound;
 pub use outbox::Outbox;
 pub use output::{Accepted, AckToken, DisconnectReason, InboundPublish, Input, Output};
@@ -52,54 +63,56 @@ use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
 use quorate_model::session::Cursor;
 use quorate_model::session::client_id::ClientId;
-use sending::SendContext;
-pub use terms::NegotiatedLimits;
 use timers::{Timer, Timers};
+use transmit::SendContext;
 pub use will::Will;
 
 use crate::limits::Limits;
 use crate::message::{Message, SessionNumber};
-use crate::moment::MonotonicTime;
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
+use crate::time::MonotonicTime;
 
-/// What is rare is behind a pointer: most sessions are idle most of the time.
+/// One client's session state. Rarely used parts are boxed and allocated on demand, because most
+/// sessions are idle.
 #[derive(Debug)]
 pub struct Session {
     client_id: ClientId,
     number: SessionNumber,
-    /// Of the connection, or of the last one.
-    terms: NegotiatedLimits,
+    /// Limits of the current connection, or of the last one while detached.
+    negotiated: NegotiatedLimits,
     phase: Phase,
-    /// Counts the connections of the session.
-    connection: u32,
+    /// Incremented on every reconnect, to recognise ack tokens from earlier connections.
+    connection_seq: u32,
     session_expiry_s: u32,
     timers: Timers,
     /// QoS 1 publishes whose PUBACK has not been sent.
-    undecided: u16,
+    unacked_qos1: u16,
     acks: AckWindow,
-    /// The cluster keeps it.
-    is_kept: bool,
-    /// How often the cluster was told how far the session is.
-    notes: u32,
+    /// Whether the session is stored in the cluster.
+    is_persistent: bool,
+    /// Sequence number of the latest checkpoint.
+    checkpoint_seq: u32,
     inbound: Option<Box<Inbound>>,
     outbound: Option<Box<Outbound>>,
     will: Option<Box<Will>>,
     auth_method: Option<Box<str>>,
 }
 
-/// There is one for every client that is known, connected or not.
+/// Keep `Session` small: there is one for every known client, connected or not.
 const _: () = assert!(size_of::<Session>() <= 128);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// The client is connected.
     Attached,
-    /// The caller has been told to end the connection.
+    /// The caller has been asked to close the connection, but has not yet reported it closed.
     Closing,
+    /// The client is offline and the session has not expired.
     Detached,
 }
 
-/// What handlers need to know of the world.
+/// The current time and configuration, passed in with every input.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
     pub now: MonotonicTime,
@@ -107,90 +120,100 @@ pub struct Context<'a> {
 }
 
 impl Session {
-    /// A session whose client has just been let in.
-    pub fn open(opening: ConnectParams, number: SessionNumber, now: MonotonicTime) -> Self {
+    /// Creates a session for a client whose CONNECT has just been accepted.
+    pub fn open(params: ConnectParams, number: SessionNumber, now: MonotonicTime) -> Self {
         let mut session = Self {
-            client_id: opening.client_id,
+            client_id: params.client_id,
             number,
-            terms: opening.terms,
+            negotiated: params.negotiated,
             phase: Phase::Attached,
-            connection: 0,
-            session_expiry_s: opening.session_expiry_s,
+            connection_seq: 0,
+            session_expiry_s: params.session_expiry_s,
             timers: Timers::new(),
-            undecided: 0,
+            unacked_qos1: 0,
             acks: AckWindow::default(),
-            is_kept: false,
-            notes: 0,
+            is_persistent: false,
+            checkpoint_seq: 0,
             inbound: None,
             outbound: None,
-            will: opening.will,
-            auth_method: opening.auth_method,
+            will: params.will,
+            auth_method: params.auth_method,
         };
-        session.heard(now);
+        session.record_activity(now);
         session
     }
 
-    /// The client is back, over a new connection. Call [`handle`](Self::handle) with
-    /// [`Input::Room`] once it has its CONNACK.
+    /// Resumes the session on a new connection. After sending the CONNACK, call
+    /// [`handle`](Self::handle) with [`Input::Writable`] to start retransmission.
     ///
-    /// Returns the will of the last connection if it was due and no
-    /// [`Input::Tick`] has said so yet, as when the client took over its own session:
-    /// publish it. One whose delay has not passed is given up.
+    /// Returns the previous connection's will if it is due but no [`Input::Tick`] has reported it
+    /// yet, as happens in a takeover. The caller must publish it. A will whose delay has not
+    /// elapsed is discarded.
     ///
     /// # Panics
-    /// If it is another client or one that wants a new session, or the session still
-    /// has a connection.
-    #[must_use = "the will has to be published"]
-    pub fn attach(&mut self, opening: ConnectParams, now: MonotonicTime) -> Option<Arc<Message>> {
-        assert_eq!(self.client_id, opening.client_id, "another client");
-        assert_eq!(self.phase, Phase::Detached, "still connected");
-        assert!(!opening.clean_start, "the client wants a new session");
+    /// If the client ID differs, Clean Start is set, or the session is not detached.
+    #[must_use = "the returned will must be published"]
+    pub fn attach(&mut self, params: ConnectParams, now: MonotonicTime) -> Option<Arc<Message>> {
+        assert_eq!(
+            self.client_id, params.client_id,
+            "session belongs to another client"
+        );
+        assert_eq!(self.phase, Phase::Detached, "session is still connected");
+        assert!(
+            !params.clean_start,
+            "cannot resume: the client wants a new session"
+        );
         let due_will = match self.timers.is_due(Timer::WillDelay, now) {
             true => self.take_will(now),
             false => None,
         };
         self.phase = Phase::Attached;
-        self.connection = self.connection.wrapping_add(1);
-        self.terms = opening.terms;
-        self.session_expiry_s = opening.session_expiry_s;
-        self.will = opening.will;
-        self.auth_method = opening.auth_method;
+        self.connection_seq = self.connection_seq.wrapping_add(1);
+        self.negotiated = params.negotiated;
+        self.session_expiry_s = params.session_expiry_s;
+        self.will = params.will;
+        self.auth_method = params.auth_method;
         self.timers = Timers::new();
-        self.heard(now);
+        self.record_activity(now);
         due_will
     }
 
-    /// The cluster keeps the session from now on. Another node may have served it: `received` are
-    /// messages of QoS 2 whose receipt its client has confirmed there, and `taken` those that it
-    /// has published and not released.
-    pub fn keep(&mut self, received: &[LogPosition], taken: &[PacketId]) {
-        self.is_kept = true;
-        for place in received {
-            self.outbound().resume(*place);
+    /// Marks the session as stored in the cluster and restores its QoS 2 state from the last
+    /// checkpoint, which another node may have written.
+    ///
+    /// `received` lists the outbound messages for which the client has sent PUBREC. `awaiting_rel`
+    /// lists the inbound packet IDs for which it has not yet sent PUBREL.
+    pub fn make_persistent(&mut self, received: &[LogPosition], awaiting_rel: &[PacketId]) {
+        self.is_persistent = true;
+        for position in received {
+            self.outbound().restore(*position);
         }
-        for id in taken {
-            self.inbound().resume(*id);
+        for id in awaiting_rel {
+            self.inbound().restore(*id);
         }
     }
 
-    /// Ids of messages of QoS 2 that its client has published and not released, and that all
-    /// receivers have: if this node dies, nobody knows whether others are on their way.
-    pub fn taken(&self) -> Vec<PacketId> {
+    /// Packet IDs of inbound QoS 2 messages that have been routed and await PUBREL.
+    ///
+    /// Messages that are still being routed are excluded: if this node fails, it is unknown whether
+    /// they reached their subscribers.
+    pub fn awaiting_rel(&self) -> Vec<PacketId> {
         let inbound = self.inbound.as_ref();
-        inbound.map_or_else(Vec::new, |inbound| inbound.taken().collect())
+        inbound.map_or_else(Vec::new, |inbound| inbound.awaiting_rel().collect())
     }
 
-    /// Whether there are others.
-    pub fn has_undecided(&self) -> bool {
+    /// Whether any inbound QoS 2 message still awaits its publish result.
+    pub fn has_pending_qos2(&self) -> bool {
         let inbound = self.inbound.as_ref();
-        inbound.is_some_and(|inbound| inbound.has_undecided())
+        inbound.is_some_and(|inbound| inbound.has_pending())
     }
 
-    /// The IDs for which a persistent session has sent an error PUBREC since the last call. An
-    /// error PUBREC may be sent long after its verdict, because it waits for earlier acks.
-    pub fn take_sent_refusals(&mut self) -> Vec<PacketId> {
+    /// Returns the IDs for which a persistent session has sent an error PUBREC since the last call.
+    /// The PUBREC may be sent long after the publish was rejected, because it waits for earlier
+    /// acks.
+    pub fn take_sent_rejections(&mut self) -> Vec<PacketId> {
         match &mut self.inbound {
-            Some(inbound) => std::mem::take(&mut inbound.sent_refusals)
+            Some(inbound) => std::mem::take(&mut inbound.sent_rejections)
                 .into_iter()
                 .collect(),
             None => Vec::new(),
@@ -198,19 +221,21 @@ impl Session {
     }
 
     /// Whether a PUBLISH on this connection still awaits its PUBACK or PUBREC.
-    pub const fn owes_acks(&self) -> bool {
+    pub const fn has_unsent_acks(&self) -> bool {
         !self.acks.is_empty()
     }
 
-    /// What the cluster is to know of a session that it keeps, with the number of that note. `ends`
-    /// says up to which message of each shard of the log it has been given all that it wants.
-    pub fn note(&mut self, ends: &[Offset]) -> (u32, Vec<Cursor>) {
-        self.notes += 1;
-        let positions = match &mut self.outbound {
-            Some(outbound) => outbound.note(self.notes, ends),
-            None => LogProgress::default().note(self.notes, ends),
+    /// Starts a checkpoint. Returns its sequence number and the cursors to commit to the cluster.
+    ///
+    /// `end_offsets` holds, for each shard of the message log, the offset up to which all matching
+    /// messages have been passed to this session.
+    pub fn checkpoint(&mut self, end_offsets: &[Offset]) -> (u32, Vec<Cursor>) {
+        self.checkpoint_seq += 1;
+        let cursors = match &mut self.outbound {
+            Some(outbound) => outbound.checkpoint(self.checkpoint_seq, end_offsets),
+            None => LogProgress::default().checkpoint(self.checkpoint_seq, end_offsets),
         };
-        (self.notes, positions)
+        (self.checkpoint_seq, cursors)
     }
 
     pub const fn client_id(&self) -> &ClientId {
@@ -221,8 +246,8 @@ impl Session {
         self.number
     }
 
-    pub const fn terms(&self) -> &NegotiatedLimits {
-        &self.terms
+    pub const fn negotiated(&self) -> &NegotiatedLimits {
+        &self.negotiated
     }
 
     pub fn is_attached(&self) -> bool {
@@ -233,12 +258,12 @@ impl Session {
         self.session_expiry_s
     }
 
-    /// How the client authenticated, if it took more than a password.
+    /// The enhanced authentication method from the CONNECT, if any.
     pub fn auth_method(&self) -> Option<&str> {
         self.auth_method.as_deref()
     }
 
-    /// None once it was published, or the client has said goodbye.
+    /// The client's will. `None` once it has been published, or discarded by a normal DISCONNECT.
     pub fn will(&self) -> Option<&Will> {
         self.will.as_deref()
     }
@@ -246,14 +271,13 @@ impl Session {
     pub fn queued_messages(&self) -> usize {
         self.outbound
             .as_ref()
-            .map_or(0, |outbound| outbound.queued())
+            .map_or(0, |outbound| outbound.queued_count())
     }
 
-    /// Whether something is kept back that may be sent when there is room: messages that
-    /// wait, or what an earlier connection left.
-    pub fn wants_room(&self) -> bool {
+    /// Whether queued messages or retransmissions are waiting to be sent.
+    pub fn has_unsent_messages(&self) -> bool {
         let outbound = self.outbound.as_ref();
-        outbound.is_some_and(|outbound| outbound.wants_room())
+        outbound.is_some_and(|outbound| outbound.has_unsent_messages())
     }
 
     pub fn queued_bytes(&self) -> usize {
@@ -263,14 +287,15 @@ impl Session {
 
     pub fn inflight_messages(&self) -> usize {
         let outbound = self.outbound.as_ref();
-        outbound.map_or(0, |outbound| outbound.inflight())
+        outbound.map_or(0, |outbound| outbound.inflight_count())
     }
 
-    /// When the session has something to do at the latest.
+    /// The earliest timer deadline, at which the caller must pass in `Input::Tick`.
     pub fn next_timeout(&self) -> MonotonicTime {
-        self.timers.next()
+        self.timers.next_deadline()
     }
 
+    /// Advances the state machine by one input and returns the action that the caller must take.
     #[inline]
     pub fn handle<'a>(
         &mut self,
@@ -281,20 +306,23 @@ impl Session {
         match input {
             Input::Packet(packet) => self.on_packet(context, packet, outbox),
             Input::Delivery(delivery) => self.on_delivery(context, &delivery, outbox),
-            Input::Verdict(ticket, verdict) => self.on_verdict(ticket, verdict, outbox),
-            Input::NotKept(ticket, reason) => self.on_not_kept(ticket, reason, outbox),
-            Input::Noted(note) => self.on_noted(context, note, outbox),
-            // Another node may have released it, and not have said so before it was gone.
-            Input::Released(ticket) => self.on_released(ticket, ReasonCode::Success, outbox),
-            Input::Room => self.flush(context, outbox),
-            Input::SignOfLife => {
+            Input::PublishResult(token, result) => self.on_publish_result(token, result, outbox),
+            Input::DeliveredNotStored(token, reason) => {
+                self.on_delivered_not_stored(token, reason, outbox)
+            }
+            Input::CheckpointCommitted(seq) => self.on_checkpoint_committed(context, seq, outbox),
+            // Always report success, even for an unknown ID: another node may have released it and
+            // failed before sending the PUBCOMP.
+            Input::ReleaseCommitted(token) => self.send_pubcomp(token, ReasonCode::Success, outbox),
+            Input::Writable => self.flush(context, outbox),
+            Input::Activity => {
                 if self.phase == Phase::Attached {
-                    self.heard(context.now);
+                    self.record_activity(context.now);
                 }
                 Output::Nothing
             }
             Input::Tick => self.on_tick(context.now, outbox),
-            Input::Disconnect(farewell) => self.on_disconnect(context.now, &farewell, outbox),
+            Input::Disconnect(reason) => self.on_disconnect(context.now, &reason, outbox),
             Input::Closed => self.on_closed(context.now),
         }
     }
@@ -305,36 +333,38 @@ impl Session {
         delivery: &Delivery<'_>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        let (fate, dropped) = if self.phase == Phase::Attached {
+        let (outcome, dropped) = if self.phase == Phase::Attached {
             self.deliver(context, delivery, outbox)
-        } else if delivery.place.is_some() {
+        } else if delivery.log_position.is_some() {
             (DeliveryOutcome::Deferred, 0)
-        } else if delivery.qos == QoS::AtMostOnce || !self.is_lasting() {
+        } else if delivery.qos == QoS::AtMostOnce || !self.outlives_connection() {
             (DeliveryOutcome::Dropped(DropReason::Offline), 0)
         } else {
             self.outbound()
                 .enqueue(delivery, context.now, context.limits)
         };
-        Output::Delivered { fate, dropped }
+        Output::Delivered { outcome, dropped }
     }
 
+    /// Sends or queues a message for a connected client. Also returns the number of older messages
+    /// evicted from the queue.
     fn deliver(
         &mut self,
         context: Context<'_>,
         delivery: &Delivery<'_>,
         outbox: &mut impl Outbox,
     ) -> (DeliveryOutcome, usize) {
-        let is_lasting = self.is_lasting();
-        let mut sending = SendContext {
+        let outlives_connection = self.outlives_connection();
+        let mut sender = SendContext {
             now: context.now,
-            terms: &self.terms,
+            negotiated: &self.negotiated,
             outbox,
         };
         let outbound = match &mut self.outbound {
             Some(outbound) => outbound,
-            // Most who only listen never need one.
-            None if sending.sends_plainly(delivery) => {
-                let sent = sending.transmit(delivery, None, false, &mut AliasesToClient::default());
+            // Fast path: most QoS 0 subscribers never need an `Outbound`.
+            None if sender.can_send_statelessly(delivery) => {
+                let sent = sender.transmit(delivery, None, false, &mut OutboundAliases::default());
                 return (
                     sent.map_or_else(DeliveryOutcome::Dropped, |()| DeliveryOutcome::Sent),
                     0,
@@ -342,10 +372,11 @@ impl Session {
             }
             none @ None => none.insert(Box::new(Outbound::new())),
         };
-        outbound.deliver(delivery, is_lasting, context.limits, &mut sending)
+        outbound.deliver(delivery, outlives_connection, context.limits, &mut sender)
     }
 
-    /// Says whether the session takes again what it has deferred.
+    /// Sends pending messages. Returns `Output::ResumeDelivery` if the queue has room again for
+    /// deferred log messages.
     fn flush(&mut self, context: Context<'_>, outbox: &mut impl Outbox) -> Output<'static> {
         if self.phase != Phase::Attached {
             return Output::Nothing;
@@ -355,11 +386,11 @@ impl Session {
         };
         outbound.flush(&mut SendContext {
             now: context.now,
-            terms: &self.terms,
+            negotiated: &self.negotiated,
             outbox,
         });
-        match outbound.takes_more(context.limits) {
-            true => Output::TakesMore,
+        match outbound.should_resume_delivery(context.limits) {
+            true => Output::ResumeDelivery,
             false => Output::Nothing,
         }
     }
@@ -367,9 +398,11 @@ impl Session {
     fn on_tick(&mut self, now: MonotonicTime, outbox: &mut impl Outbox) -> Output<'static> {
         match self.timers.take_expired(now) {
             None => Output::Nothing,
-            Some(Timer::KeepAlive) => {
-                self.refuse(ReasonCode::KeepAliveTimeout, "nothing was heard", outbox)
-            }
+            Some(Timer::KeepAlive) => self.close_with_error(
+                ReasonCode::KeepAliveTimeout,
+                "keep-alive timeout expired",
+                outbox,
+            ),
             Some(Timer::WillDelay) => match self.take_will(now) {
                 Some(will) => Output::Will(will),
                 None => Output::Nothing,
@@ -378,24 +411,25 @@ impl Session {
         }
     }
 
-    /// The client has said something.
-    fn heard(&mut self, now: MonotonicTime) {
-        let keep_alive_ms = self.terms.keep_alive_ms;
+    /// Restarts the keep-alive timer.
+    fn record_activity(&mut self, now: MonotonicTime) {
+        let keep_alive_ms = self.negotiated.keep_alive_timeout_ms;
         if keep_alive_ms > 0 {
-            let at = now.plus_millis(u64::from(keep_alive_ms));
-            self.timers.set(Timer::KeepAlive, at);
+            let deadline = now.plus_millis(u64::from(keep_alive_ms));
+            self.timers.set(Timer::KeepAlive, deadline);
         }
     }
 
-    /// Whether it outlives its connection.
-    const fn is_lasting(&self) -> bool {
+    const fn outlives_connection(&self) -> bool {
         self.session_expiry_s > 0
     }
 
+    /// Returns the inbound state, allocating it on first use.
     fn inbound(&mut self) -> &mut Inbound {
         self.inbound.get_or_insert_with(Box::default)
     }
 
+    /// Returns the outbound state, allocating it on first use.
     fn outbound(&mut self) -> &mut Outbound {
         self.outbound
             .get_or_insert_with(|| Box::new(Outbound::new()))
@@ -407,7 +441,7 @@ impl Session {
             inbound.validate();
         }
         if let Some(outbound) = &self.outbound {
-            outbound.validate(&self.terms, self.is_attached());
+            outbound.validate(&self.negotiated, self.is_attached());
         }
         match self.phase {
             Phase::Attached | Phase::Closing => {
@@ -416,16 +450,17 @@ impl Session {
             }
             Phase::Detached => {
                 assert!(
-                    self.is_lasting(),
-                    "a session without a connection or a future"
+                    self.outlives_connection(),
+                    "detached session has a session expiry interval of 0"
                 );
                 assert!(!self.timers.is_set(Timer::KeepAlive));
-                assert_eq!(self.undecided, 0);
+                assert_eq!(self.unacked_qos1, 0);
                 assert!(self.acks.is_empty());
                 assert_eq!(self.will.is_some(), self.timers.is_set(Timer::WillDelay));
             }
         }
-        let keeps_time = self.phase == Phase::Attached && self.terms.keep_alive_ms > 0;
-        assert!(!keeps_time || self.timers.is_set(Timer::KeepAlive));
+        let needs_keep_alive =
+            self.phase == Phase::Attached && self.negotiated.keep_alive_timeout_ms > 0;
+        assert!(!needs_keep_alive || self.timers.is_set(Timer::KeepAlive));
     }
 }

@@ -1,37 +1,41 @@
-//! The way of messages to the client.
+//! Session state for messages to the client: decides whether to send, queue or drop each one,
+//! retransmits after a reconnect and processes the client's acks.
 //!
 //! ```text
-//! delivery --+--> sent, QoS 0
-//!            +--> sent, in flight until acknowledged
-//!            `--> queue --> the same, once there is room and quota
+//! delivery --+--> sent (QoS 0)
+//!            +--> sent and in flight until acknowledged (QoS 1 and 2)
+//!            `--> queued --> sent once the outbox has room and the send quota allows
 //! ```
+//!
+//! Persistent sessions receive messages from the cluster's replicated message log. When the queue
+//! is full, such a message is *deferred* instead of dropped: it is read from the log again later.
 
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
 use quorate_model::session::Cursor;
 
-use super::aliases::AliasesToClient;
+use super::aliases::OutboundAliases;
 use super::delivery::{Delivery, DeliveryOutcome, DropReason, OutboundMessage, Redispatch};
-use super::inflight::{Awaits, Entry, Inflight};
+use super::inflight::{Awaiting, Entry, Inflight};
 use super::log_progress::{LogPosition, LogProgress};
+use super::negotiated::NegotiatedLimits;
 use super::outbox::Outbox;
-use super::queue::{Pushed, Queue};
-use super::sending::SendContext;
-use super::terms::NegotiatedLimits;
+use super::queue::{PushOutcome, Queue};
+use super::transmit::SendContext;
 use crate::limits::Limits;
 use crate::message::MessageRef;
-use crate::moment::MonotonicTime;
 use crate::packet::{Acknowledgement, Packet};
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
+use crate::time::MonotonicTime;
 
 #[derive(Debug)]
 pub(super) struct Outbound {
     inflight: Inflight,
     queue: Queue,
-    aliases: AliasesToClient,
-    log: LogProgress,
-    /// Something stayed in the message log because there was no room for it.
+    aliases: OutboundAliases,
+    log_progress: LogProgress,
+    /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
 }
 
@@ -40,74 +44,79 @@ impl Outbound {
         Self {
             inflight: Inflight::new(),
             queue: Queue::new(),
-            aliases: AliasesToClient::default(),
-            log: LogProgress::default(),
+            aliases: OutboundAliases::default(),
+            log_progress: LogProgress::default(),
             has_deferred: false,
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.inflight.len() == 0 && self.queue.len() == 0 && self.log.is_empty()
+        self.inflight.len() == 0 && self.queue.len() == 0 && self.log_progress.is_empty()
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
         self.queue.bytes()
     }
 
-    pub(super) fn queued(&self) -> usize {
+    pub(super) fn queued_count(&self) -> usize {
         self.queue.len()
     }
 
-    pub(super) fn inflight(&self) -> usize {
+    pub(super) fn inflight_count(&self) -> usize {
         self.inflight.len()
     }
 
-    /// Sends what may be sent at once, and keeps the rest.
+    /// Sends the message now if ordering, quota and outbox space allow, and queues it otherwise.
+    /// Also returns the number of older messages evicted from the queue.
     pub(super) fn deliver(
         &mut self,
         delivery: &Delivery<'_>,
-        is_lasting: bool,
+        outlives_connection: bool,
         limits: &Limits,
-        sending: &mut SendContext<'_, impl Outbox>,
+        sender: &mut SendContext<'_, impl Outbox>,
     ) -> (DeliveryOutcome, usize) {
-        if delivery.place.is_some_and(|place| self.log.has(place)) {
-            return (DeliveryOutcome::Known, 0);
+        if delivery
+            .log_position
+            .is_some_and(|position| self.log_progress.contains(position))
+        {
+            return (DeliveryOutcome::Duplicate, 0);
         }
-        let goes_now = match delivery.qos {
+        let can_send_now = match delivery.qos {
             QoS::AtMostOnce => {
-                let is_first = match delivery.place {
-                    Some(_) => !self.queue.has_reliable() && self.inflight.is_caught_up(),
+                let is_next_in_order = match delivery.log_position {
+                    Some(_) => !self.queue.has_reliable() && self.inflight.is_fully_sent(),
                     None => !self.queue.has_unreliable(),
                 };
-                is_first && sending.outbox.has_room()
+                is_next_in_order && sender.outbox.has_room()
             }
             QoS::AtLeastOnce | QoS::ExactlyOnce => {
                 !self.queue.has_reliable()
-                    && self.may_send_new(sending)
-                    && self.has_id_for(delivery.place)
+                    && self.may_send_new(sender)
+                    && self.is_packet_id_available(delivery.log_position)
             }
         };
-        if !goes_now {
-            return self.enqueue(delivery, sending.now, limits);
+        if !can_send_now {
+            return self.enqueue(delivery, sender.now, limits);
         }
-        let packet_id = self.id_for(delivery.qos, delivery.place);
-        if let Err(reason) = sending.transmit(delivery, packet_id, false, &mut self.aliases) {
+        let packet_id = self.assign_packet_id(delivery.qos, delivery.log_position);
+        if let Err(reason) = sender.transmit(delivery, packet_id, false, &mut self.aliases) {
             return (DeliveryOutcome::Dropped(reason), 0);
         }
         if let Some(packet_id) = packet_id {
-            // What can be sent again is kept: to a client that comes back, or, of a
-            // shared subscription, to another one.
-            let keep_message = is_lasting || delivery.group.is_some();
-            let kept = OutboundMessage::new(delivery, keep_message);
-            self.inflight.push(packet_id, awaits(delivery.qos), kept);
-            if let Some(place) = delivery.place {
-                self.log.take(place);
+            // Store the message only if it may be sent again: to this client after a reconnect, or
+            // to another member of its shared subscription.
+            let store_message = outlives_connection || delivery.group.is_some();
+            let outbound = OutboundMessage::new(delivery, store_message);
+            self.inflight
+                .push(packet_id, expected_ack(delivery.qos), outbound);
+            if let Some(position) = delivery.log_position {
+                self.log_progress.add_outstanding(position);
             }
         }
         (DeliveryOutcome::Sent, 0)
     }
 
-    /// Also says how many older messages were dropped for it.
+    /// Queues the message. Also returns the number of older QoS 0 messages evicted to make room.
     pub(super) fn enqueue(
         &mut self,
         delivery: &Delivery<'_>,
@@ -117,163 +126,191 @@ impl Outbound {
         if delivery.expires() <= now {
             return (DeliveryOutcome::Dropped(DropReason::Expired), 0);
         }
-        let kept = OutboundMessage::new(delivery, true);
-        for expired in self.queue.make_room(kept.weight(), now, limits) {
-            expired.settle();
-            if let Some(place) = expired.place {
-                self.log.end(place);
+        let outbound = OutboundMessage::new(delivery, true);
+        for expired in self
+            .queue
+            .evict_expired_if_full(outbound.memory_size(), now, limits)
+        {
+            expired.ack_lease();
+            if let Some(position) = expired.log_position {
+                self.log_progress.remove_outstanding(position);
             }
         }
-        match self.queue.push(kept, limits) {
-            Pushed::Taken { dropped } => {
-                if let Some(place) = delivery.place {
-                    self.log.take(place);
+        match self.queue.push(outbound, limits) {
+            PushOutcome::Queued { dropped } => {
+                if let Some(position) = delivery.log_position {
+                    self.log_progress.add_outstanding(position);
                 }
                 (DeliveryOutcome::Queued, dropped)
             }
-            Pushed::Full if delivery.place.is_some() => {
+            PushOutcome::Full if delivery.log_position.is_some() => {
                 self.has_deferred = true;
                 (DeliveryOutcome::Deferred, 0)
             }
-            Pushed::Full => (DeliveryOutcome::Dropped(DropReason::QueueFull), 0),
+            PushOutcome::Full => (DeliveryOutcome::Dropped(DropReason::QueueFull), 0),
         }
     }
 
-    fn id_for(&mut self, qos: QoS, place: Option<LogPosition>) -> Option<PacketId> {
-        match (qos, place) {
+    fn assign_packet_id(
+        &mut self,
+        qos: QoS,
+        log_position: Option<LogPosition>,
+    ) -> Option<PacketId> {
+        match (qos, log_position) {
             (QoS::AtMostOnce, _) => None,
-            (_, Some(place)) => Some(place.packet_id),
-            (_, None) => Some(self.inflight.free_id()),
+            (_, Some(position)) => Some(position.packet_id),
+            (_, None) => Some(self.inflight.allocate_id()),
         }
     }
 
-    /// Messages of the log have to have the ids that they have.
-    fn has_id_for(&self, place: Option<LogPosition>) -> bool {
-        place.is_none_or(|place| {
-            self.inflight.awaits(place.packet_id).is_none() && !self.log.is_blocked(place)
+    /// Whether a message can get its packet ID now. A log message has a fixed ID and must wait
+    /// while another message uses it.
+    fn is_packet_id_available(&self, log_position: Option<LogPosition>) -> bool {
+        log_position.is_none_or(|position| {
+            self.inflight.awaiting(position.packet_id).is_none()
+                && !self.log_progress.has_id_conflict(position)
         })
     }
 
-    /// Whether something was deferred that there is room for now. Asked once for all of it.
-    pub(super) fn takes_more(&mut self, limits: &Limits) -> bool {
-        let has_room = self.queued() <= limits.max_queue_messages / 2
+    /// Returns `true` if messages were deferred and the queue has drained to half its limits.
+    /// Clears the flag, so that each resumption is reported once.
+    pub(super) fn should_resume_delivery(&mut self, limits: &Limits) -> bool {
+        let has_room = self.queued_count() <= limits.max_queue_messages / 2
             && self.queued_bytes() <= limits.max_queue_bytes / 2;
         has_room && std::mem::take(&mut self.has_deferred)
     }
 
-    /// What waits for a client that is not there stays in the log as well. Returns the first of
-    /// each shard.
+    /// Removes log messages from the queue when the client goes offline, since they can be read
+    /// again. Returns the first removed position in each shard.
     pub(super) fn defer_queued(&mut self) -> Vec<LogPosition> {
         self.has_deferred = false;
-        let deferred = self.queue.take_unless(|kept| kept.place.is_none());
-        let deferred: Vec<LogPosition> =
-            deferred.into_iter().filter_map(|kept| kept.place).collect();
-        deferred.iter().for_each(|place| self.log.end(*place));
-        LogProgress::first_of(deferred.into_iter())
+        let deferred = self
+            .queue
+            .take_unless(|outbound| outbound.log_position.is_none());
+        let deferred: Vec<LogPosition> = deferred
+            .into_iter()
+            .filter_map(|outbound| outbound.log_position)
+            .collect();
+        deferred
+            .iter()
+            .for_each(|position| self.log_progress.remove_outstanding(*position));
+        LogProgress::first_per_shard(deferred.into_iter())
     }
 
-    /// One of QoS 2 that the client has, as another node knows.
-    pub(super) fn resume(&mut self, place: LogPosition) {
-        self.inflight
-            .resume(place.packet_id, OutboundMessage::released(place));
-        self.log.resume(place);
+    /// Restores from a checkpoint a QoS 2 message for which the client has already sent PUBREC.
+    pub(super) fn restore(&mut self, position: LogPosition) {
+        self.inflight.restore(
+            position.packet_id,
+            OutboundMessage::awaiting_release(position),
+        );
+        self.log_progress.restore(position);
     }
 
-    pub(super) fn note(&mut self, note: u32, ends: &[Offset]) -> Vec<Cursor> {
-        self.log.note(note, ends)
+    /// Builds the message log cursors that a checkpoint commits to the cluster.
+    pub(super) fn checkpoint(&mut self, seq: u32, end_offsets: &[Offset]) -> Vec<Cursor> {
+        self.log_progress.checkpoint(seq, end_offsets)
     }
 
-    pub(super) fn on_noted(&mut self, note: u32) -> Vec<PacketId> {
-        self.log.on_noted(note);
-        self.inflight.on_noted(note)
+    /// Returns the packet IDs whose PUBREL was waiting for this checkpoint.
+    pub(super) fn on_checkpoint_committed(&mut self, seq: u32) -> Vec<PacketId> {
+        self.log_progress.on_checkpoint_committed(seq);
+        self.inflight.on_checkpoint_committed(seq)
     }
 
-    /// The client says that it has a message. Whether the cluster has to know that first, by the
-    /// next note.
-    pub(super) fn begin_to_note(&mut self, id: PacketId, reason: ReasonCode, next: u32) -> bool {
-        let place = self.inflight.place(id);
-        let Some(place) = place.filter(|_| !reason.is_error()) else {
+    /// Handles the first successful PUBREC for a log message, whose PUBREL must wait until
+    /// `next_checkpoint` has committed. Returns `false` and does nothing for any other PUBREC.
+    pub(super) fn hold_pubrel_for_checkpoint(
+        &mut self,
+        id: PacketId,
+        reason: ReasonCode,
+        next_checkpoint: u32,
+    ) -> bool {
+        let position = self.inflight.log_position(id);
+        let Some(position) = position.filter(|_| !reason.is_error()) else {
             return false;
         };
-        let awaits = self.inflight.awaits(id);
-        if awaits == Some(Awaits::Receipt) {
-            self.log.receive(place);
-            self.inflight.received_and_noted_by(id, next);
+        let awaiting = self.inflight.awaiting(id);
+        if awaiting == Some(Awaiting::PubRec) {
+            self.log_progress.mark_received(position);
+            self.inflight
+                .mark_received_pending_checkpoint(id, next_checkpoint);
         }
-        awaits == Some(Awaits::Receipt)
+        awaiting == Some(Awaiting::PubRec)
     }
 
-    fn end(&mut self, id: PacketId) {
+    fn remove_inflight(&mut self, id: PacketId) {
         if let Some(entry) = self.inflight.remove(id) {
-            self.settle(&entry.kept);
+            self.mark_done(&entry.outbound);
         }
     }
 
-    /// Nobody will send it again.
-    fn settle(&mut self, kept: &OutboundMessage) {
-        kept.settle();
-        if let Some(place) = kept.place {
-            self.log.end(place);
+    /// Records that the message will never be sent again, to this client or another group member.
+    fn mark_done(&mut self, outbound: &OutboundMessage) {
+        outbound.ack_lease();
+        if let Some(position) = outbound.log_position {
+            self.log_progress.remove_outstanding(position);
         }
     }
 
-    /// A message that the client does not release takes a place for as long as that
-    /// lasts, or there would be more of them with every connection.
-    fn may_send_new(&self, sending: &SendContext<'_, impl Outbox>) -> bool {
-        let quota = usize::from(sending.terms.send_quota.get());
-        self.inflight.is_caught_up() && self.inflight.len() < quota && sending.outbox.has_room()
+    /// Whether a new QoS 1 or 2 message may be sent. All in-flight entries count against the quota
+    /// here, including those from earlier connections, or a client that never sends PUBCOMP could
+    /// accumulate more with every reconnect.
+    fn may_send_new(&self, sender: &SendContext<'_, impl Outbox>) -> bool {
+        let quota = usize::from(sender.negotiated.send_quota.get());
+        self.inflight.is_fully_sent() && self.inflight.len() < quota && sender.outbox.has_room()
     }
 
-    fn may_send_again(&self, sending: &SendContext<'_, impl Outbox>) -> bool {
-        let quota = usize::from(sending.terms.send_quota.get());
-        self.inflight.counting() < quota && sending.outbox.has_room()
+    fn may_retransmit(&self, sender: &SendContext<'_, impl Outbox>) -> bool {
+        let quota = usize::from(sender.negotiated.send_quota.get());
+        self.inflight.quota_used() < quota && sender.outbox.has_room()
     }
 
-    pub(super) fn wants_room(&self) -> bool {
-        self.queued() > 0 || !self.inflight.is_caught_up()
+    pub(super) fn has_unsent_messages(&self) -> bool {
+        self.queued_count() > 0 || !self.inflight.is_fully_sent()
     }
 
-    /// Sends all that there is room and quota for: first what an earlier connection
-    /// left, then what waits.
-    pub(super) fn flush(&mut self, sending: &mut SendContext<'_, impl Outbox>) {
-        while sending.outbox.has_room() && self.send_again(sending) {}
-        while sending.outbox.has_room()
-            && let Some(kept) = self.queue.pop_unreliable()
+    /// Sends as much as the outbox and the send quota allow: retransmissions first, then queued
+    /// messages.
+    pub(super) fn flush(&mut self, sender: &mut SendContext<'_, impl Outbox>) {
+        while sender.outbox.has_room() && self.retransmit_next(sender) {}
+        while sender.outbox.has_room()
+            && let Some(outbound) = self.queue.pop_unreliable()
         {
-            self.send_kept(kept, sending);
+            self.send_queued(outbound, sender);
         }
         while self.queue.has_reliable()
-            && self.may_send_new(sending)
-            && self.has_id_for(self.queue.next_place())
-            && let Some(kept) = self.queue.pop_reliable()
+            && self.may_send_new(sender)
+            && self.is_packet_id_available(self.queue.next_log_position())
+            && let Some(outbound) = self.queue.pop_reliable()
         {
-            self.send_kept(kept, sending);
+            self.send_queued(outbound, sender);
         }
     }
 
-    /// Whether there was something, and quota for it.
-    fn send_again(&mut self, sending: &mut SendContext<'_, impl Outbox>) -> bool {
+    /// Retransmits the next PUBLISH or PUBREL left by an earlier connection. Returns `false` if
+    /// there is none or the send quota is exhausted.
+    fn retransmit_next(&mut self, sender: &mut SendContext<'_, impl Outbox>) -> bool {
         let Some(entry) = self.inflight.next_unsent() else {
             return false;
         };
         let packet_id = entry.packet_id;
-        if matches!(entry.awaits, Awaits::Note(_)) {
+        if matches!(entry.awaiting, Awaiting::Checkpoint(_)) {
             self.inflight.mark_sent();
             return true;
         }
-        let Some(message) = entry.kept.message.clone() else {
-            let release = Acknowledgement::new(packet_id, ReasonCode::Success);
-            sending.outbox.send(&Packet::PubRel(release));
+        let Some(message) = entry.outbound.message.clone() else {
+            let pubrel = Acknowledgement::new(packet_id, ReasonCode::Success);
+            sender.outbox.send(&Packet::PubRel(pubrel));
             self.inflight.mark_sent();
             return true;
         };
-        if !self.may_send_again(sending) {
+        if !self.may_retransmit(sender) {
             return false;
         }
-        let kept = entry.kept.clone();
-        let passing = MessageRef::of(&message);
-        let sent = sending.transmit(
-            &kept.delivery(&passing),
+        let outbound = entry.outbound.clone();
+        let message_ref = MessageRef::from_shared(&message);
+        let sent = sender.transmit(
+            &outbound.to_delivery(&message_ref),
             Some(packet_id),
             true,
             &mut self.aliases,
@@ -282,125 +319,136 @@ impl Outbound {
             Ok(()) => self.inflight.mark_sent(),
             Err(_) => {
                 self.inflight.drop_unsent();
-                self.settle(&kept);
+                self.mark_done(&outbound);
             }
         }
         true
     }
 
-    fn send_kept(&mut self, kept: OutboundMessage, sending: &mut SendContext<'_, impl Outbox>) {
-        let Some(message) = kept.message.clone() else {
+    fn send_queued(
+        &mut self,
+        outbound: OutboundMessage,
+        sender: &mut SendContext<'_, impl Outbox>,
+    ) {
+        let Some(message) = outbound.message.clone() else {
             return;
         };
-        let passing = MessageRef::of(&message);
-        let packet_id = self.id_for(kept.qos, kept.place);
-        let sent = sending.transmit(
-            &kept.delivery(&passing),
+        let message_ref = MessageRef::from_shared(&message);
+        let packet_id = self.assign_packet_id(outbound.qos, outbound.log_position);
+        let sent = sender.transmit(
+            &outbound.to_delivery(&message_ref),
             packet_id,
             false,
             &mut self.aliases,
         );
         match (sent, packet_id) {
-            (Ok(()), Some(packet_id)) => self.inflight.push(packet_id, awaits(kept.qos), kept),
-            // Others of its group may take it.
-            (Err(DropReason::TooLarge), _) if kept.loan.is_some() => {}
-            (Ok(()), None) | (Err(_), _) => self.settle(&kept),
+            (Ok(()), Some(packet_id)) => {
+                self.inflight
+                    .push(packet_id, expected_ack(outbound.qos), outbound);
+            }
+            // Drop the lease without acking it: another group member may accept a packet of this
+            // size.
+            (Err(DropReason::TooLarge), _) if outbound.lease.is_some() => {}
+            (Ok(()), None) | (Err(_), _) => self.mark_done(&outbound),
         }
     }
 
     pub(super) fn on_puback(&mut self, id: PacketId) {
-        if self.inflight.awaits(id) == Some(Awaits::Acknowledgement) {
-            self.end(id);
+        if self.inflight.awaiting(id) == Some(Awaiting::PubAck) {
+            self.remove_inflight(id);
         }
     }
 
-    /// What is to be answered, if anything.
+    /// Handles a PUBREC. Returns the reason code of the PUBREL to send, if any.
     pub(super) fn on_pubrec(&mut self, id: PacketId, reason: ReasonCode) -> Option<ReasonCode> {
-        match self.inflight.awaits(id) {
-            Some(Awaits::Receipt) if reason.is_error() => {
-                if let Some(place) = self.inflight.place(id) {
-                    self.log.receive(place);
+        match self.inflight.awaiting(id) {
+            Some(Awaiting::PubRec) if reason.is_error() => {
+                if let Some(position) = self.inflight.log_position(id) {
+                    self.log_progress.mark_received(position);
                 }
-                self.end(id);
+                self.remove_inflight(id);
                 None
             }
-            // It is answered when the cluster knows.
-            Some(Awaits::Note(_)) => None,
-            Some(Awaits::Receipt) => {
-                self.inflight.received(id);
+            // The PUBREL is sent when the checkpoint commits.
+            Some(Awaiting::Checkpoint(_)) => None,
+            Some(Awaiting::PubRec) => {
+                self.inflight.mark_received(id);
                 Some(ReasonCode::Success)
             }
-            Some(Awaits::Completion) => Some(ReasonCode::Success),
-            // A message that asks for PUBACK is not released.
-            Some(Awaits::Acknowledgement) => None,
+            Some(Awaiting::PubComp) => Some(ReasonCode::Success),
+            // Ignore a PUBREC for a QoS 1 message.
+            Some(Awaiting::PubAck) => None,
             None if reason.is_error() => None,
             None => Some(ReasonCode::PacketIdentifierNotFound),
         }
     }
 
     pub(super) fn on_pubcomp(&mut self, id: PacketId) {
-        if self.inflight.awaits(id) == Some(Awaits::Completion) {
-            self.end(id);
+        if self.inflight.awaiting(id) == Some(Awaiting::PubComp) {
+            self.remove_inflight(id);
         }
     }
 
-    /// Messages of QoS 0 end with the connection, as do aliases.
+    /// Resets per-connection state: discards topic aliases and evictable QoS 0 messages, and marks
+    /// in-flight messages for retransmission.
     pub(super) fn disconnect(&mut self) {
         self.inflight.disconnect();
-        self.aliases = AliasesToClient::default();
+        self.aliases = OutboundAliases::default();
         self.queue.take_unless(OutboundMessage::is_reliable);
     }
 
-    /// Messages of shared subscriptions that others may take. One of QoS 2 that was
-    /// sent stays with its receiver, and so does what was sent with QoS 1 while the
-    /// receiver may come back, unless it is lent.
-    pub(super) fn take_orphans(&mut self, session_ended: bool) -> Vec<Redispatch> {
-        let may_go = |entry: &Entry| {
-            let is_free = session_ended || entry.kept.loan.is_some();
-            is_free && entry.awaits == Awaits::Acknowledgement
+    /// Removes the shared subscription messages that can go to other group members.
+    ///
+    /// Queued messages always can, and in-flight QoS 2 messages never. In-flight QoS 1 messages can
+    /// if the session has ended or they hold a delivery lease. Leased messages are not returned,
+    /// because dropping the lease causes redelivery.
+    pub(super) fn take_for_redispatch(&mut self, session_ended: bool) -> Vec<Redispatch> {
+        let can_redispatch = |entry: &Entry| {
+            let can_reassign = session_ended || entry.outbound.lease.is_some();
+            can_reassign && entry.awaiting == Awaiting::PubAck
         };
-        let mut orphans = self.inflight.take_unless(|entry| !may_go(entry));
+        let mut removed = self.inflight.take_unless(|entry| !can_redispatch(entry));
         if session_ended {
-            self.inflight.settle_all();
+            self.inflight.ack_all_leases();
         }
-        orphans.extend(self.queue.take_unless(|kept| kept.group.is_none()));
-        orphans
+        removed.extend(self.queue.take_unless(|outbound| outbound.group.is_none()));
+        removed
             .into_iter()
-            .filter_map(OutboundMessage::into_orphan)
+            .filter_map(OutboundMessage::into_redispatch)
             .collect()
     }
 
-    pub(super) fn validate(&self, terms: &NegotiatedLimits, is_attached: bool) {
+    pub(super) fn validate(&self, negotiated: &NegotiatedLimits, is_attached: bool) {
         self.inflight.validate();
         self.queue.validate();
-        let counting = self.inflight.counting();
-        assert!(counting <= usize::from(terms.send_quota.get()));
-        assert!(is_attached || counting == 0);
+        let quota_used = self.inflight.quota_used();
+        assert!(quota_used <= usize::from(negotiated.send_quota.get()));
+        assert!(is_attached || quota_used == 0);
         assert!(
             is_attached || !self.queue.has_unreliable(),
-            "kept for nobody"
+            "QoS 0 messages are queued for an offline client"
         );
     }
 }
 
 impl OutboundMessage {
-    fn delivery<'a>(&'a self, message: &'a MessageRef<'a>) -> Delivery<'a> {
+    fn to_delivery<'a>(&'a self, message: &'a MessageRef<'a>) -> Delivery<'a> {
         Delivery {
             message,
             qos: self.qos,
             retain: self.retain,
             subscription_ids: self.subscription_ids.as_slice(),
             group: self.group,
-            place: self.place,
-            loan: self.loan.as_ref(),
-            is_repeated: self.is_repeated,
+            log_position: self.log_position,
+            lease: self.lease.as_ref(),
+            is_redelivery: self.is_redelivery,
         }
     }
 }
 
-const fn awaits(qos: QoS) -> Awaits {
+const fn expected_ack(qos: QoS) -> Awaiting {
     match qos {
-        QoS::ExactlyOnce => Awaits::Receipt,
-        QoS::AtMostOnce | QoS::AtLeastOnce => Awaits::Acknowledgement,
+        QoS::ExactlyOnce => Awaiting::PubRec,
+        QoS::AtMostOnce | QoS::AtLeastOnce => Awaiting::PubAck,
     }
 }

@@ -1,15 +1,19 @@
-//! Where a session puts what its client is to get.
+//! The interface through which a session sends packets to its client.
 
 use crate::codec::PublishHead;
 use crate::message::MessageRef;
 use crate::packet::Packet;
 
-/// The way to one client. Nothing that is put into it fails or waits: a session looks
-/// for room first, and what has no room stays with it.
+/// The send buffer of one client connection.
+///
+/// Sending never fails or blocks. For backpressure, the session checks `has_room` before sending a
+/// message and queues the message itself if there is none.
 pub trait Outbox {
-    /// Whether more messages should be put in now.
+    /// Whether the buffer can accept more messages now.
     fn has_room(&self) -> bool;
-    /// Everything but messages; what is too large goes without its diagnostics.
+    /// Sends a packet other than PUBLISH, dropping its diagnostics if it would exceed the client's
+    /// Maximum Packet Size.
     fn send(&mut self, packet: &Packet<'_>);
+    /// Sends a PUBLISH that consists of `head` and the payload of `message`.
     fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>);
 }

@@ -1,4 +1,5 @@
-//! What goes into a session, and what it wants done.
+//! The interface between a session and the broker: the events that the session handles ([`Input`])
+//! and the actions that it requests ([`Output`]).
 
 use std::sync::Arc;
 
@@ -12,97 +13,106 @@ use crate::packet::{Auth, Packet, Publish, Subscribe, Unsubscribe};
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 
+/// An event for the session to handle.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// From the client.
+    /// A packet received from the client.
     Packet(Packet<'a>),
-    /// How the broker decided about a message of the client: whether it is in the
-    /// sessions of all its receivers, or why it will not be. A reason that no PUBACK
-    /// may have reaches the client as an implementation specific error.
-    Verdict(AckToken, Result<Accepted, ReasonCode>),
-    /// In place of a verdict on a message to be retained: it is in the sessions of its
-    /// receivers, and why nobody who subscribes later will get it.
-    NotKept(AckToken, ReasonCode),
-    /// A message for the client.
+    /// The result of an [`Output::Publish`]: either the message has reached the sessions of all its
+    /// subscribers, or it was rejected. A reason code that is not allowed in a PUBACK is sent as
+    /// Implementation Specific Error.
+    PublishResult(AckToken, Result<Accepted, ReasonCode>),
+    /// Replaces `PublishResult` for a retained message that reached the current subscribers but
+    /// could not be stored for later ones.
+    DeliveredNotStored(AckToken, ReasonCode),
+    /// A message to deliver to the client.
     Delivery(Delivery<'a>),
-    /// The cluster has taken that [`note`](super::Session::note).
-    Noted(u32),
-    /// The id of a message that the client has released may be used again, wherever it goes.
-    Released(AckToken),
-    /// The connection took bytes, so there may be room for more.
-    Room,
-    /// The client is there, though no packet of it has come: it is in the middle of one,
-    /// or takes what it is sent while nothing is read from it.
-    SignOfLife,
-    /// The time that [`Session::next_timeout`](super::Session::next_timeout) named has
-    /// come, or any other.
+    /// The cluster has committed the [`checkpoint`](super::Session::checkpoint) with this sequence
+    /// number.
+    CheckpointCommitted(u32),
+    /// The response to [`Output::Release`]: the packet ID can be reused on any node, so the PUBCOMP
+    /// may be sent.
+    ReleaseCommitted(AckToken),
+    /// Data was written to the connection, so the outbox may have room again.
+    Writable,
+    /// Restarts the keep-alive timer without a complete packet: part of one has arrived, or the
+    /// client is consuming data while reads from it are paused.
+    Activity,
+    /// Fires an expired timer, if any. Due at
+    /// [`Session::next_timeout`](super::Session::next_timeout), and harmless at other times.
     Tick,
-    /// The broker ends the connection.
+    /// The broker wants to close the connection.
     Disconnect(DisconnectReason<'a>),
-    /// The connection is gone, whoever ended it.
+    /// The connection has been closed, by either side.
     Closed,
 }
 
-/// What the caller has to do. What a session has to say to its client goes into its
-/// outbox instead.
+/// An action that the caller must take. Packets for the client go to the outbox instead.
 #[derive(Debug)]
 pub enum Output<'a> {
     Nothing,
-    /// Pass the message on, and return the verdict if there is a ticket.
+    /// Route the message and, if it has an ack token, respond with [`Input::PublishResult`].
     Publish(InboundPublish<'a>),
-    /// What became of a delivery, and how many older messages were dropped for it.
+    /// The outcome of a delivery, and the number of older queued messages evicted for it.
     Delivered {
-        fate: DeliveryOutcome,
+        outcome: DeliveryOutcome,
         dropped: usize,
     },
-    /// The client has a message of QoS 2 for good. The cluster has to know before that is released.
-    Received,
-    /// Say [`Input::Released`] when that is so.
+    /// The client sent PUBREC for a message from the replicated message log. Commit a checkpoint of
+    /// the session's progress; the PUBREL waits for it.
+    CheckpointNeeded,
+    /// A persistent session received a PUBREL. Release the packet ID in the cluster, then respond
+    /// with [`Input::ReleaseCommitted`].
     Release(AckToken, ReasonCode),
-    /// What was deferred may be delivered now.
-    TakesMore,
+    /// The queue has room again: redeliver the messages that were deferred to the message log.
+    ResumeDelivery,
     Subscribe(Subscribe<'a>),
     Unsubscribe(Unsubscribe<'a>),
-    /// A step of an authentication that the client began anew.
+    /// Process a step of a re-authentication that the client started.
     Authenticate(Auth<'a>),
     /// Publish the will now.
     Will(Arc<Message>),
-    /// End the connection, after what is in the outbox, and say so.
+    /// Flush the outbox, close the connection, then respond with [`Input::Closed`].
     Close(ReasonCode),
-    /// There is no connection any more; the session waits for its client.
+    /// The connection is closed, and the session waits for the client to reconnect.
     Detached {
-        orphans: Vec<Redispatch>,
-        /// The first of those in each shard of the message log that are deferred.
+        /// Shared subscription messages to deliver to other members of their groups.
+        redispatch: Vec<Redispatch>,
+        /// For each shard of the message log, the first message that was removed from the queue and
+        /// must be read again.
         deferred: Vec<LogPosition>,
     },
-    /// The session is over: forget it.
+    /// The session has ended. Publish the will, redispatch its shared subscription messages and
+    /// drop it.
     Ended {
         will: Option<Arc<Message>>,
-        orphans: Vec<Redispatch>,
+        redispatch: Vec<Redispatch>,
     },
 }
 
-/// A message from the client.
+/// A validated PUBLISH from the client.
 #[derive(Debug)]
 pub struct InboundPublish<'a> {
-    /// Its topic may be empty; see `topic`.
+    /// Its topic is empty if the client used an alias; use the `topic` method.
     pub publish: Publish<'a>,
-    /// The topic that an alias stands for.
+    /// The topic that the packet's alias resolved to, if its own topic is empty.
     pub aliased_topic: Option<Arc<str>>,
-    /// None for QoS 0, which nobody waits for.
-    pub ticket: Option<AckToken>,
-    /// Its receivers have it from an earlier connection: it is only to be retained.
-    pub was_handed_out: bool,
+    /// `None` for QoS 0, which is not acknowledged.
+    pub ack_token: Option<AckToken>,
+    /// This is a retransmission of a message that subscribers already received. Store it if
+    /// necessary, but do not deliver it again.
+    pub already_delivered: bool,
 }
 
-/// Ties a verdict to its message.
+/// Identifies the packet to acknowledge when the broker reports a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AckToken {
     pub(super) packet_id: PacketId,
     pub(super) qos: QoS,
-    /// Which connection of the session it came over.
-    pub(super) connection: u32,
-    /// Set for QoS 1. The session tracks QoS 2 slots, because a retransmission gets a new one.
+    /// Which of the session's connections the packet arrived on.
+    pub(super) connection_seq: u32,
+    /// Position in the order of acks; set only for QoS 1. The session tracks QoS 2 slots itself,
+    /// because a retransmission gets a new one.
     pub(super) slot: Option<AckSlot>,
 }
 
@@ -116,18 +126,19 @@ impl AckToken {
     }
 }
 
+/// The result of a successful publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Accepted {
-    /// Whether anybody had subscribed to it.
-    pub is_matched: bool,
+    /// Whether the message matched any subscription.
+    pub has_subscribers: bool,
 }
 
-/// Why the broker ends a connection.
+/// Why the broker is closing a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DisconnectReason<'a> {
     pub reason: ReasonCode,
     pub server_reference: Option<&'a str>,
-    /// Whether the session ends with the connection whatever its expiry is.
+    /// Whether to end the session too, regardless of its expiry interval.
     pub ends_session: bool,
 }
 

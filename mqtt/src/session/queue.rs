@@ -1,33 +1,41 @@
-//! Messages that wait for a client, bounded by what they weigh.
+//! The per-client queue of messages that cannot be sent yet, bounded by count and by bytes.
+//!
+//! When it is full, the oldest unreliable messages are evicted. If that cannot make room, the new
+//! message is rejected.
 
 use std::collections::VecDeque;
 
 use super::delivery::OutboundMessage;
 use super::log_progress::LogPosition;
 use crate::limits::Limits;
-use crate::moment::MonotonicTime;
+use crate::time::MonotonicTime;
 
-/// Messages of QoS 0 wait for room, the others for room and acknowledgements; so the
-/// former may pass the latter, and each kind keeps its order.
+/// Two FIFO queues with a common limit.
+///
+/// Unreliable messages wait only for space in the connection's send buffer, whereas reliable ones
+/// also wait for send quota. Unreliable messages may therefore overtake reliable ones, but each
+/// class stays in order.
 #[derive(Debug)]
 pub(super) struct Queue {
-    unreliable: Lane,
-    reliable: Lane,
-    /// None of the messages expires before.
+    /// QoS 0 messages, which may be evicted.
+    unreliable: SubQueue,
+    /// QoS 1 and 2 messages and messages from the replicated message log, which are never evicted.
+    reliable: SubQueue,
+    /// Lower bound on the expiry times of all queued messages.
     earliest_expiry: MonotonicTime,
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct SubQueue {
     messages: VecDeque<OutboundMessage>,
     bytes: usize,
 }
 
-/// What a queue did to take a message.
+/// The result of `Queue::push`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Pushed {
-    /// So many messages of QoS 0 were dropped for it.
-    Taken {
+pub(super) enum PushOutcome {
+    /// The message was queued after evicting `dropped` unreliable messages.
+    Queued {
         dropped: usize,
     },
     Full,
@@ -36,53 +44,53 @@ pub(super) enum Pushed {
 impl Queue {
     pub(super) fn new() -> Self {
         Self {
-            unreliable: Lane::default(),
-            reliable: Lane::default(),
+            unreliable: SubQueue::default(),
+            reliable: SubQueue::default(),
             earliest_expiry: MonotonicTime::NEVER,
         }
     }
 
-    /// If there is no room for so much, drops what has expired, and returns what that was.
-    pub(super) fn make_room(
+    /// If a message of `size` bytes does not fit, removes and returns the expired messages.
+    pub(super) fn evict_expired_if_full(
         &mut self,
-        weight: usize,
+        size: usize,
         now: MonotonicTime,
         limits: &Limits,
     ) -> Vec<OutboundMessage> {
-        match !self.has_room(weight, limits) && self.earliest_expiry <= now {
-            true => self.drop_expired(now),
+        match !self.has_room(size, limits) && self.earliest_expiry <= now {
+            true => self.take_expired(now),
             false => Vec::new(),
         }
     }
 
-    pub(super) fn push(&mut self, kept: OutboundMessage, limits: &Limits) -> Pushed {
-        let weight = kept.weight();
-        if !self.reliable.has_room(weight, limits) {
-            // Messages of QoS 0 would be dropped in vain.
-            return Pushed::Full;
+    pub(super) fn push(&mut self, message: OutboundMessage, limits: &Limits) -> PushOutcome {
+        let size = message.memory_size();
+        if !self.reliable.has_room(size, limits) {
+            // Evicting every unreliable message would still not make room.
+            return PushOutcome::Full;
         }
         let mut dropped = 0;
-        while !self.has_room(weight, limits) {
+        while !self.has_room(size, limits) {
             self.unreliable.pop();
             dropped += 1;
         }
-        self.earliest_expiry = self.earliest_expiry.min(kept.expires());
-        match kept.is_reliable() {
-            false => self.unreliable.push(kept),
-            true => self.reliable.push(kept),
+        self.earliest_expiry = self.earliest_expiry.min(message.expires());
+        match message.is_reliable() {
+            false => self.unreliable.push(message),
+            true => self.reliable.push(message),
         }
-        Pushed::Taken { dropped }
+        PushOutcome::Queued { dropped }
     }
 
-    fn has_room(&self, weight: usize, limits: &Limits) -> bool {
-        has_room(self.len(), self.bytes(), weight, limits)
+    fn has_room(&self, size: usize, limits: &Limits) -> bool {
+        has_room(self.len(), self.bytes(), size, limits)
     }
 
-    fn drop_expired(&mut self, now: MonotonicTime) -> Vec<OutboundMessage> {
-        let expired = self.take_unless(|kept| kept.expires() > now);
-        let all = self.unreliable.messages.iter();
-        let all = all.chain(&self.reliable.messages);
-        let earliest = all.map(OutboundMessage::expires).min();
+    fn take_expired(&mut self, now: MonotonicTime) -> Vec<OutboundMessage> {
+        let expired = self.take_unless(|message| message.expires() > now);
+        let messages = self.unreliable.messages.iter();
+        let messages = messages.chain(&self.reliable.messages);
+        let earliest = messages.map(OutboundMessage::expires).min();
         self.earliest_expiry = earliest.unwrap_or(MonotonicTime::NEVER);
         expired
     }
@@ -95,9 +103,9 @@ impl Queue {
         self.reliable.pop()
     }
 
-    /// Of the one that [`pop_reliable`](Self::pop_reliable) takes next.
-    pub(super) fn next_place(&self) -> Option<LogPosition> {
-        self.reliable.messages.front()?.place
+    /// Log position of the message that [`pop_reliable`](Self::pop_reliable) returns next.
+    pub(super) fn next_log_position(&self) -> Option<LogPosition> {
+        self.reliable.messages.front()?.log_position
     }
 
     pub(super) fn has_unreliable(&self) -> bool {
@@ -116,69 +124,77 @@ impl Queue {
         self.unreliable.bytes + self.reliable.bytes
     }
 
-    /// Those that `keep` does not want, in their order.
+    /// Removes and returns the messages for which `keep` is false: reliable ones first, each class
+    /// in order.
     pub(super) fn take_unless(
         &mut self,
         keep: impl Fn(&OutboundMessage) -> bool,
     ) -> Vec<OutboundMessage> {
-        let mut taken = self.reliable.take_unless(&keep);
-        taken.extend(self.unreliable.take_unless(&keep));
-        taken
+        let mut removed = self.reliable.take_unless(&keep);
+        removed.extend(self.unreliable.take_unless(&keep));
+        removed
     }
 
     pub(super) fn validate(&self) {
         self.unreliable.validate();
         self.reliable.validate();
-        let is_unreliable = |kept: &OutboundMessage| !kept.is_reliable();
+        let is_unreliable = |message: &OutboundMessage| !message.is_reliable();
         assert!(self.unreliable.messages.iter().all(is_unreliable));
         assert!(!self.reliable.messages.iter().any(is_unreliable));
-        for lane in [&self.unreliable, &self.reliable] {
-            let expiries = lane.messages.iter().map(OutboundMessage::expires);
-            assert!(expiries.min().is_none_or(|at| at >= self.earliest_expiry));
+        for sub_queue in [&self.unreliable, &self.reliable] {
+            let expiries = sub_queue.messages.iter().map(OutboundMessage::expires);
+            assert!(
+                expiries
+                    .min()
+                    .is_none_or(|expiry| expiry >= self.earliest_expiry)
+            );
         }
     }
 }
 
-impl Lane {
-    /// Beyond that many places an empty lane gives back its memory.
-    const IDLE_CAPACITY: usize = 64;
+impl SubQueue {
+    /// An emptied queue frees its buffer if the capacity exceeds this number of messages.
+    const MAX_IDLE_CAPACITY: usize = 64;
 
-    fn push(&mut self, kept: OutboundMessage) {
-        self.bytes += kept.weight();
-        self.messages.push_back(kept);
+    fn push(&mut self, message: OutboundMessage) {
+        self.bytes += message.memory_size();
+        self.messages.push_back(message);
     }
 
     fn pop(&mut self) -> Option<OutboundMessage> {
-        let kept = self.messages.pop_front()?;
-        self.bytes -= kept.weight();
-        if self.messages.is_empty() && self.messages.capacity() > Self::IDLE_CAPACITY {
+        let message = self.messages.pop_front()?;
+        self.bytes -= message.memory_size();
+        if self.messages.is_empty() && self.messages.capacity() > Self::MAX_IDLE_CAPACITY {
             self.messages = VecDeque::new();
         }
-        Some(kept)
+        Some(message)
     }
 
-    fn has_room(&self, weight: usize, limits: &Limits) -> bool {
-        has_room(self.messages.len(), self.bytes, weight, limits)
+    fn has_room(&self, size: usize, limits: &Limits) -> bool {
+        has_room(self.messages.len(), self.bytes, size, limits)
     }
 
     fn take_unless(&mut self, keep: impl Fn(&OutboundMessage) -> bool) -> Vec<OutboundMessage> {
-        let all = std::mem::take(&mut self.messages);
-        let (kept, taken): (Vec<_>, Vec<_>) = all.into_iter().partition(keep);
-        self.messages = kept.into();
-        self.bytes -= taken.iter().map(OutboundMessage::weight).sum::<usize>();
-        taken
+        let messages = std::mem::take(&mut self.messages);
+        let (retained, removed): (Vec<_>, Vec<_>) = messages.into_iter().partition(keep);
+        self.messages = retained.into();
+        self.bytes -= removed
+            .iter()
+            .map(OutboundMessage::memory_size)
+            .sum::<usize>();
+        removed
     }
 
     fn validate(&self) {
-        let bytes: usize = self.messages.iter().map(OutboundMessage::weight).sum();
+        let bytes: usize = self.messages.iter().map(OutboundMessage::memory_size).sum();
         assert_eq!(bytes, self.bytes);
     }
 }
 
-/// One message fits into an empty queue, however large it is.
-const fn has_room(messages: usize, bytes: usize, weight: usize, limits: &Limits) -> bool {
-    messages == 0
-        || (bytes + weight <= limits.max_queue_bytes && messages < limits.max_queue_messages)
+/// Whether a message of `size` bytes fits into a queue with the given contents. An empty queue
+/// accepts a message of any size.
+const fn has_room(count: usize, bytes: usize, size: usize, limits: &Limits) -> bool {
+    count == 0 || (bytes + size <= limits.max_queue_bytes && count < limits.max_queue_messages)
 }
 
 #[cfg(test)]
@@ -192,32 +208,32 @@ mod tests {
     use crate::session::Delivery;
 
     #[test]
-    fn a_queue_that_was_long_gives_its_memory_back() {
-        let traits = MessageMeta {
+    fn drained_queue_frees_large_buffer() {
+        let meta = MessageMeta {
             qos: QoS::AtMostOnce,
             retain: false,
             expires: MonotonicTime::NEVER,
             publisher: None,
         };
-        let message = MessageRef::new(traits, "a", &[], &[]);
+        let message = MessageRef::new(meta, "a", &[], &[]);
         let delivery = Delivery {
             message: &message,
             qos: QoS::AtMostOnce,
             retain: false,
             subscription_ids: &[],
             group: None,
-            place: None,
-            loan: None,
-            is_repeated: false,
+            log_position: None,
+            lease: None,
+            is_redelivery: false,
         };
-        for (messages, is_kept) in [(Lane::IDLE_CAPACITY / 2, true), (1_000, false)] {
+        for (count, keeps_buffer) in [(SubQueue::MAX_IDLE_CAPACITY / 2, true), (1_000, false)] {
             let mut queue = Queue::new();
-            for _ in 0..messages {
-                let kept = OutboundMessage::new(&delivery, true);
-                queue.push(kept, &Limits::default());
+            for _ in 0..count {
+                let outbound = OutboundMessage::new(&delivery, true);
+                queue.push(outbound, &Limits::default());
             }
             while queue.pop_unreliable().is_some() {}
-            assert_eq!(queue.unreliable.messages.capacity() > 0, is_kept);
+            assert_eq!(queue.unreliable.messages.capacity() > 0, keeps_buffer);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The identifiers that a message carries which waits: mostly none or one.
+//! Compact storage for the MQTT 5 subscription identifiers of a queued or in-flight message. The
+//! common cases, none and one, need no allocation.
 
 use std::num::NonZeroU32;
 
@@ -18,8 +19,8 @@ impl SubscriptionIdList {
         }
     }
 
-    /// What it takes beside its own place.
-    pub(super) fn weight(&self) -> usize {
+    /// Bytes allocated on the heap.
+    pub(super) fn heap_size(&self) -> usize {
         match self {
             Self::None | Self::One(_) => 0,
             Self::Many(ids) => size_of_val::<[_]>(ids),

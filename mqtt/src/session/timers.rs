@@ -1,29 +1,31 @@
-//! Everything that a session waits for.
+//! A session's deadlines: keep-alive, will delay and session expiry. The caller supplies the
+//! current time.
 
-use crate::moment::MonotonicTime;
+use crate::time::MonotonicTime;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timer {
-    /// The client has been silent for too long.
+    /// The client has been idle for too long.
     KeepAlive,
-    /// Nobody came back for the session.
+    /// The client did not reconnect within the session expiry interval.
     SessionExpiry,
-    /// The will is due.
+    /// The will delay has elapsed.
     WillDelay,
 }
 
+/// One deadline per [`Timer`]. `MonotonicTime::NEVER` means that the timer is stopped.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timers([MonotonicTime; 3]);
 
 impl Timers {
-    const ALL: [Timer; 3] = [Timer::KeepAlive, Timer::WillDelay, Timer::SessionExpiry];
+    const FIRING_ORDER: [Timer; 3] = [Timer::KeepAlive, Timer::WillDelay, Timer::SessionExpiry];
 
     pub(super) const fn new() -> Self {
         Self([MonotonicTime::NEVER; 3])
     }
 
-    pub(super) const fn set(&mut self, timer: Timer, at: MonotonicTime) {
-        self.0[timer as usize] = at;
+    pub(super) const fn set(&mut self, timer: Timer, deadline: MonotonicTime) {
+        self.0[timer as usize] = deadline;
     }
 
     pub(super) const fn stop(&mut self, timer: Timer) {
@@ -38,15 +40,15 @@ impl Timers {
         self.0[timer as usize] <= now
     }
 
-    pub(super) fn next(&self) -> MonotonicTime {
+    pub(super) fn next_deadline(&self) -> MonotonicTime {
         self.0.into_iter().min().unwrap_or(MonotonicTime::NEVER)
     }
 
-    /// A timer that has run out, and stops with that. A will that is due when its
-    /// session ends comes first.
+    /// Stops and returns one expired timer. If both are due, `WillDelay` fires before
+    /// `SessionExpiry`.
     pub(super) fn take_expired(&mut self, now: MonotonicTime) -> Option<Timer> {
-        let expired = |timer: &Timer| self.is_due(*timer, now);
-        let timer = Self::ALL.into_iter().find(expired)?;
+        let is_expired = |timer: &Timer| self.is_due(*timer, now);
+        let timer = Self::FIRING_ORDER.into_iter().find(is_expired)?;
         self.stop(timer);
         Some(timer)
     }

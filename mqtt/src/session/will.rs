@@ -1,4 +1,5 @@
-//! What is published for a client that went without a goodbye.
+//! A client's will: the message that the broker publishes if the connection ends without a normal
+//! DISCONNECT.
 
 use quorate_model::retained;
 use quorate_model::session::will::Will as KeptWill;
@@ -7,12 +8,12 @@ use quorate_model::topic::name::TopicName;
 
 use crate::codec::write_properties;
 use crate::message::{Message, MessageMeta};
-use crate::moment::MonotonicTime;
 use crate::packet::LastWill;
+use crate::time::MonotonicTime;
 
 #[derive(Debug)]
 pub struct Will {
-    /// Expires never: that begins to count when it is published.
+    /// Has no expiry time yet, because `expiry_s` starts counting when the will is published.
     message: Message,
     expiry_s: Option<u32>,
     pub(super) delay_s: u32,
@@ -22,14 +23,14 @@ impl Will {
     pub fn new(will: &LastWill<'_>) -> Self {
         let mut properties = Vec::new();
         write_properties(&will.properties, &mut properties);
-        let traits = MessageMeta {
+        let meta = MessageMeta {
             qos: will.qos,
             retain: will.retain,
             expires: MonotonicTime::NEVER,
             publisher: None,
         };
         Self {
-            message: Message::new(traits, will.topic, &properties, will.payload),
+            message: Message::new(meta, will.topic, &properties, will.payload),
             expiry_s: will.properties.expiry_s,
             delay_s: will.delay_s,
         }
@@ -39,56 +40,60 @@ impl Will {
         self.message.topic()
     }
 
-    /// As the cluster keeps it, for a client whose session lasts that long without it.
-    pub fn to_kept(&self, session_expiry_s: u32) -> KeptWill {
+    /// Converts the will to the form stored in the cluster state, from which another node can
+    /// publish it if this one fails.
+    pub fn to_stored(&self, session_expiry_s: u32) -> KeptWill {
         let message = &self.message;
         let Ok(topic) = TopicName::new(message.topic()) else {
-            panic!("{:?} was checked as a topic", message.topic());
+            panic!(
+                "will topic {:?} should have been validated at CONNECT",
+                message.topic()
+            );
         };
         KeptWill {
             topic,
             message: retained::Message {
-                qos: message.traits().qos,
+                qos: message.meta().qos,
                 payload: message.payload().to_vec(),
                 properties: message.properties().to_vec(),
                 expires: None,
             },
-            retain: message.traits().retain,
-            // It is due when the session is over, whatever its delay.
+            retain: message.meta().retain,
+            // The will is due when the session expires, even if its delay is longer.
             delay_s: self.delay_s.min(session_expiry_s),
             expiry_s: self.expiry_s,
         }
     }
 
-    /// The message that a will which the cluster kept is published as at that moment.
-    pub fn message_of(kept: &KeptWill, now: MonotonicTime) -> Message {
-        let expires = kept.expiry_s.map(|seconds| now.plus_seconds(seconds));
-        let traits = MessageMeta {
-            qos: kept.message.qos,
-            retain: kept.retain,
+    /// Builds the message to publish at `now` for a will stored in the cluster state.
+    pub fn message_from_stored(stored: &KeptWill, now: MonotonicTime) -> Message {
+        let expires = stored.expiry_s.map(|seconds| now.plus_seconds(seconds));
+        let meta = MessageMeta {
+            qos: stored.message.qos,
+            retain: stored.retain,
             expires: expires.unwrap_or(MonotonicTime::NEVER),
             publisher: None,
         };
-        let message = &kept.message;
+        let message = &stored.message;
         Message::new(
-            traits,
-            kept.topic.as_str(),
+            meta,
+            stored.topic.as_str(),
             &message.properties,
             &message.payload,
         )
     }
 
-    /// The message as it is published at that moment.
-    pub(super) fn publish(&self, now: MonotonicTime, publisher: ClientHash) -> Message {
+    /// Builds the message to publish at `now`.
+    pub(super) fn to_message(&self, now: MonotonicTime, publisher: ClientHash) -> Message {
         let expires = self.expiry_s.map(|seconds| now.plus_seconds(seconds));
-        let traits = MessageMeta {
+        let meta = MessageMeta {
             expires: expires.unwrap_or(MonotonicTime::NEVER),
             publisher: Some(publisher),
-            ..*self.message.traits()
+            ..*self.message.meta()
         };
         let message = &self.message;
         Message::new(
-            traits,
+            meta,
             message.topic(),
             message.properties(),
             message.payload(),

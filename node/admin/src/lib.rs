@@ -1,24 +1,24 @@
-//! The administration of a node: an HTTP API, its client, health checks and metrics.
+//! The admin API of a Quorate node: an HTTP server, its client, health probes and metrics.
 //!
-//! The node implements [`AdminService`]; [`serve_unix`] and [`serve_tcp`] put it
-//! behind HTTP, and [`AdminClient`] talks to it. What goes over the wire is in
-//! [`api`], and `/api/v1/openapi.json` is generated from the handlers.
+//! The node implements [`AdminService`]. [`serve_unix`] and [`serve_tcp`] expose it over HTTP, and
+//! [`AdminClient`] calls it. [`api`] defines the JSON types; `/api/v1/openapi.json` is generated
+//! from them and from the handlers in `routes`.
 //!
 //! ```text
-//! quorate cluster status -> AdminClient ~ admin.sock ~ serve_unix -> routes -> Control (node)
+//! quorate cluster status -> AdminClient -> admin.sock -> serve_unix -> routes -> AdminService
 //! ```
 
 pub mod api;
 mod client;
-mod client_control;
-mod control;
+mod client_service;
 mod metric;
 mod routes;
 mod server;
+mod service;
 mod socket_path;
 
 pub use client::{AdminClient, ClientError, UrlError};
-pub use client_control::{ClientService, PageRequest};
-pub use control::{AdminService, Check, Reply};
+pub use client_service::{ClientService, PageRequest};
 pub use metric::{Label, Metric, Sample};
 pub use server::{AdminSocket, BindError, serve_tcp, serve_unix};
+pub use service::{AdminService, HealthCheck, Reply};

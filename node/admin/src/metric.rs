@@ -1,11 +1,12 @@
-//! What is counted and measured, for Prometheus and what reads its text.
+//! A minimal model of Prometheus metrics: integer counters and gauges with at most one label.
 
-/// One metric and all its values.
+/// A metric and its current samples.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Metric {
-    /// Letters, digits and `_`; ends in `_total` if it only grows.
+    /// Consists of letters, digits and `_`. A name ending in `_total` is exported as a counter, any
+    /// other as a gauge.
     pub name: &'static str,
-    /// One line.
+    /// The `# HELP` text. Must be a single line.
     pub help: &'static str,
     pub samples: Vec<Sample>,
 }
@@ -23,7 +24,7 @@ pub struct Label {
 }
 
 impl Metric {
-    /// With one value and no label.
+    /// Creates a metric with a single unlabelled sample.
     pub fn new(name: &'static str, help: &'static str, value: u64) -> Self {
         let sample = Sample { label: None, value };
         Self {
@@ -33,17 +34,17 @@ impl Metric {
         }
     }
 
-    /// With a value for each of what the label may be.
+    /// Creates a metric with one sample per `(label value, sample value)` pair.
     pub fn labelled(
         name: &'static str,
         help: &'static str,
         label: &'static str,
         values: impl IntoIterator<Item = (impl Into<String>, u64)>,
     ) -> Self {
-        let samples = values.into_iter().map(|(text, value)| Sample {
+        let samples = values.into_iter().map(|(label_value, value)| Sample {
             label: Some(Label {
                 name: label,
-                value: text.into(),
+                value: label_value.into(),
             }),
             value,
         });

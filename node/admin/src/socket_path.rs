@@ -1,25 +1,26 @@
-//! Paths of Unix sockets, which the kernel keeps short.
+//! Checks that a Unix socket path fits the kernel's length limit, to give a clearer error than
+//! `bind` or `connect` would.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-/// `sun_path` without the zero byte at its end.
-const MAX_BYTES: usize = if cfg!(target_os = "macos") { 103 } else { 107 };
+/// Size of `sockaddr_un.sun_path`, excluding the terminating NUL.
+const MAX_PATH_BYTES: usize = if cfg!(target_os = "macos") { 103 } else { 107 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "the socket path {} has {bytes} bytes, and the system allows {MAX_BYTES}", path.display()
+    "socket path {} is {bytes} bytes long; the system limit is {MAX_PATH_BYTES}", path.display()
 )]
 pub struct PathTooLong {
     path: PathBuf,
     bytes: usize,
 }
 
-pub(crate) fn check(path: &Path) -> Result<(), PathTooLong> {
+pub(crate) fn check_length(path: &Path) -> Result<(), PathTooLong> {
     let bytes = path.as_os_str().as_bytes().len();
-    if bytes <= MAX_BYTES {
+    if bytes <= MAX_PATH_BYTES {
         return Ok(());
     }
     Err(PathTooLong {
@@ -33,11 +34,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_path() {
-        assert_eq!(check(Path::new(&"x".repeat(MAX_BYTES))), Ok(()));
-        let error = check(Path::new(&"x".repeat(MAX_BYTES + 1))).unwrap_err();
+    fn rejects_paths_over_the_limit() {
+        assert_eq!(check_length(Path::new(&"x".repeat(MAX_PATH_BYTES))), Ok(()));
+        let error = check_length(Path::new(&"x".repeat(MAX_PATH_BYTES + 1))).unwrap_err();
         assert!(
-            error.to_string().contains(&MAX_BYTES.to_string()),
+            error.to_string().contains(&MAX_PATH_BYTES.to_string()),
             "{error}"
         );
     }

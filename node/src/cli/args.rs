@@ -1,4 +1,5 @@
-//! What can be typed.
+//! The clap definition of the `quorate` command line. Doc comments on commands and arguments are
+//! the `--help` text.
 
 use std::path::PathBuf;
 
@@ -12,13 +13,14 @@ use super::palette::ColorChoice;
 use super::ttl::Ttl;
 
 const DEFAULT_DATA_DIR: &str = "quorate-data";
-/// A cluster has no place for more.
-const MOST_CORES: i64 = quorate_model::limits::MAX_CORES as i64;
-/// On one machine.
-const MOST_REPLICANTS: i64 = 100;
-const DATA_DIR_VARIABLE: &str = "QUORATE_NODE__DATA_DIR";
-/// Marks builds that contain planted bugs. The `jepsen` harness looks for the suffix.
-const VERSION: &str = if ActiveMutant::IS_POSSIBLE {
+/// The cluster's limit on the number of cores.
+const MAX_DEV_CORES: i64 = quorate_model::limits::MAX_CORES as i64;
+/// Limit for `quorate dev`, which runs all nodes on one machine.
+const MAX_DEV_REPLICANTS: i64 = 100;
+const DATA_DIR_ENV_VAR: &str = "QUORATE_NODE__DATA_DIR";
+/// The suffix marks builds in which deliberate bugs (mutants) can be enabled. The `jepsen` test
+/// harness checks for it.
+const VERSION: &str = if ActiveMutant::SUPPORTED {
     concat!(env!("CARGO_PKG_VERSION"), " (debug build)")
 } else {
     env!("CARGO_PKG_VERSION")
@@ -38,99 +40,99 @@ pub(super) struct Cli {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub(super) struct GlobalArgs {
-    /// Admin API of the node to ask, instead of the one on this machine
+    /// Admin API URL of the node to manage, instead of the local admin socket
     #[arg(long, global = true, value_name = "URL")]
     #[arg(env = "QUORATE_ADMIN", hide_env_values = true)]
     pub(super) admin: Option<String>,
 
     /// Data directory of the node [env: QUORATE_NODE__DATA_DIR] [default: quorate-data]
-    // Not read by clap: `dev` has a `--dir` too, and must not take the
-    // directory of a node from the environment.
+    // The variable is not read through clap's `env`: `dev` has a `--dir` too, and must not pick up
+    // a node's data directory from the environment.
     #[arg(long, global = true, value_name = "PATH")]
     pub(super) dir: Option<PathBuf>,
 
-    /// When to use colour; never if NO_COLOR is set
+    /// When to use colour; `auto` respects NO_COLOR
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     pub(super) color: ColorChoice,
 }
 
 impl GlobalArgs {
     pub(super) fn data_dir(&self) -> PathBuf {
-        let from_environment = || std::env::var_os(DATA_DIR_VARIABLE).map(PathBuf::from);
-        let given = self.dir.clone().or_else(from_environment);
-        given.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_DIR))
+        let from_environment = || std::env::var_os(DATA_DIR_ENV_VAR).map(PathBuf::from);
+        let configured = self.dir.clone().or_else(from_environment);
+        configured.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_DIR))
     }
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Run a whole cluster on this machine; Ctrl-C stops it all
+    /// Run a local development cluster until Ctrl-C
     Dev(DevArgs),
-    /// Run a node, and let it form, join or leave a cluster
+    /// Start a node, check its health, or make it create, join or leave a cluster
     #[command(subcommand, arg_required_else_help = true)]
     Node(NodeCommand),
-    /// See the cluster and change its membership
+    /// Inspect the cluster and manage its membership
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(ClusterCommand),
-    /// Tokens, which let nodes into the cluster
+    /// Create, list and revoke join tokens
     #[command(subcommand, arg_required_else_help = true)]
     Token(TokenCommand),
-    /// See the clients of all nodes, and end them
+    /// List, inspect and disconnect MQTT clients
     #[command(subcommand, arg_required_else_help = true)]
     Client(ClientCommand),
-    /// See the sessions that outlive their connections, and end them
+    /// List, inspect and delete persistent sessions
     #[command(subcommand, arg_required_else_help = true)]
     Session(SessionCommand),
-    /// See what clients have subscribed to, and where messages go
+    /// Show subscribed topic filters and the nodes they route to
     #[command(subcommand, arg_required_else_help = true)]
     Route(RouteCommand),
-    /// Keep clients, users and addresses out
+    /// Ban client IDs, users and IP addresses
     #[command(subcommand, arg_required_else_help = true)]
     Ban(BanCommand),
-    /// Check, show and write configuration
+    /// Validate, show and generate configuration
     #[command(subcommand, arg_required_else_help = true)]
     Config(ConfigCommand),
-    /// Print a script that completes these commands in a shell
+    /// Print a shell completion script
     Completions {
-        /// For which shell
+        /// Shell to generate the script for
         shell: Shell,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
-    /// How many cores [default: as many as the directory holds, or 3]
+    /// Number of cores [default: as stored in --dir, or 3]
     #[arg(long, value_name = "N")]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=MOST_CORES))]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=MAX_DEV_CORES))]
     pub(crate) cores: Option<u16>,
-    /// How many replicants [default: as many as the directory holds, or 2]
+    /// Number of replicants [default: as stored in --dir, or 2]
     #[arg(long, value_name = "N")]
-    #[arg(value_parser = clap::value_parser!(u16).range(0..=MOST_REPLICANTS))]
+    #[arg(value_parser = clap::value_parser!(u16).range(0..=MAX_DEV_REPLICANTS))]
     pub(crate) replicants: Option<u16>,
-    /// Keep the data here; without it the cluster is gone at the end
+    /// Keep the cluster's data here instead of in a temporary directory
     #[arg(long, value_name = "PATH")]
     pub(crate) dir: Option<PathBuf>,
-    /// MQTT port of the first replicant; the others have those after it
+    /// MQTT port of the first replicant; the others use the following ports
     #[arg(long, default_value_t = 1883)]
     pub(crate) port: u16,
-    /// Set one value of the configuration of all nodes; may be given again
+    /// Override a configuration key on all nodes; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeCommand {
-    /// Run a node in the foreground; logs go to stderr
+    /// Run a node in the foreground, logging to stderr
     Start(StartArgs),
-    /// Form a cluster of this node alone
+    /// Create a new cluster with this node as its only member
     Init,
-    /// Make this core join another core's cluster
+    /// Join this core to another core's cluster
     Join(JoinArgs),
-    /// Make this node leave its cluster
+    /// Remove this node from its cluster
     Leave,
-    /// Say whether this node is ready, and what is missing; it fails if it is not
+    /// Show the health checks; exits with an error if the node is not ready
     Health {
-        /// Only whether the process answers
+        /// Only check that the process responds
         #[arg(long)]
         live: bool,
     },
@@ -141,13 +143,13 @@ pub(crate) struct StartArgs {
     /// Configuration file
     #[arg(short, long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Set one value of the configuration; may be given again
+    /// Override a configuration key; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
-    /// Stop when stdin is closed, as it is when the process that holds it dies
+    /// Stop when stdin is closed, for example because the parent process died
     #[arg(long, hide = true)]
     pub(crate) until_stdin_closes: bool,
-    /// The global `--dir`, if it was given.
+    /// The global `--dir`, if given.
     #[arg(skip)]
     pub(crate) dir: Option<PathBuf>,
 }
@@ -156,34 +158,34 @@ pub(crate) struct StartArgs {
 #[command(override_usage = "quorate node join --core <NAME@HOST[:PORT]> [OPTIONS]")]
 pub(super) struct JoinArgs {
     /// A core of the cluster to join
-    // Required, but missed by us: clap would not say what to write.
+    // Required, but checked by the command, which gives a better hint than clap.
     #[arg(long, value_name = "NAME@HOST[:PORT]")]
     pub(super) core: Option<String>,
-    /// What lets this node in, from `quorate token create`; `-` reads it from stdin
+    /// Join token from `quorate token create`; `-` reads it from stdin
     #[arg(long, env = "QUORATE_TOKEN", hide_env_values = true)]
     pub(super) token: Option<String>,
-    /// Clear this node's own user data first
+    /// Discard any data that this node stored as a single-node cluster
     #[arg(long)]
     pub(super) wipe: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Show the nodes, the leader and the quorum
+    /// Show the nodes, leader and quorum
     Status(StatusArgs),
-    /// Remove a dead node, which can't return with its old data
+    /// Remove a node that is down; it cannot rejoin with its old data
     ForceLeave {
-        /// As `quorate cluster status` shows it: NAME@HOST
+        /// Node name (NAME@HOST), as shown by `quorate cluster status`
         name: String,
     },
-    /// Show what has changed in the membership, when, and who asked
+    /// Show recent membership changes and which node requested them
     History(HistoryArgs),
-    /// See and change how this node looks for cores
+    /// Inspect, enable or disable this node's discovery of cores
     #[command(subcommand, arg_required_else_help = true)]
     Discovery(DiscoveryCommand),
-    /// Replace the cluster's certificate authority, in two steps
+    /// Rotate the cluster's CA: run once to add a new CA, then again with --finish
     RotateCa {
-        /// The second step: end the trust in the old authority
+        /// Finish the rotation: stop trusting the old CA
         #[arg(long)]
         finish: bool,
     },
@@ -191,34 +193,34 @@ pub(super) enum ClusterCommand {
 
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(super) enum DiscoveryCommand {
-    /// Show what it has found, and what is wrong
+    /// Show the discovered addresses and any errors
     Status {
-        /// Print JSON, for programs
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Look for cores, also after this node has left its cluster
+    /// Enable discovery, even if this node has left its cluster
     Enable,
-    /// Look for none any more; a member stays one
+    /// Disable discovery; this does not remove the node from its cluster
     Disable,
 }
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct StatusArgs {
-    /// Print JSON, for programs
+    /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
-    /// Go on showing it, until Ctrl-C
+    /// Refresh every second until Ctrl-C
     #[arg(long)]
     pub(super) watch: bool,
 }
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct HistoryArgs {
-    /// Print JSON, for programs
+    /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
-    /// How many of the last events
+    /// Number of most recent events to show
     #[arg(long, value_name = "N", default_value_t = 50)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) limit: u32,
@@ -226,27 +228,27 @@ pub(super) struct HistoryArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TokenCommand {
-    /// Make a token; it is shown this once
+    /// Create a join token; its secret is shown only once
     Create {
-        /// What the node that uses it may be
+        /// Role of the node that will use the token
         #[arg(long)]
         role: Role,
-        /// How long it is valid, like 30m, 24h or 7d
+        /// Lifetime of the token, such as 30m, 24h or 7d
         #[arg(long, default_value = "24h", allow_hyphen_values = true)]
         ttl: Ttl,
-        /// Print JSON, for programs
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Show all tokens, without their secrets
+    /// List join tokens, without their secrets
     List {
-        /// Print JSON, for programs
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Make a token worthless
+    /// Revoke a join token
     Revoke {
-        /// As `quorate token list` shows it
+        /// Token ID, as shown by `quorate token list`
         id: String,
     },
 }
@@ -268,52 +270,53 @@ impl From<Role> for TokenRole {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigCommand {
-    /// Say whether a node would start with it
+    /// Validate the configuration without starting a node
     Check {
         #[command(flatten)]
         sources: SourceArgs,
     },
-    /// Show what a node would run with; secrets are left out
+    /// Show the effective configuration, without secrets
     Show {
-        /// Say for each value where it came from
+        /// Show where each value came from
         #[arg(long)]
         origin: bool,
         #[command(flatten)]
         sources: SourceArgs,
     },
-    /// Print the line of a user, for the file of auth.scram_users; the password is read
-    /// from standard input
+    /// Print an entry for the auth.scram_users file; reads the password from stdin
     User {
-        /// What the client calls itself
+        /// MQTT user name
         name: String,
-        /// How much work it is to try a password; the same in the whole file
+        /// SCRAM iteration count; must be the same for all users in the file
         #[arg(long, value_name = "N", default_value_t = 4096)]
         iterations: u32,
     },
-    /// Print a commented configuration to start from
+    /// Print a commented example configuration
     Example {
-        /// For what kind of node
+        /// Kind of node to configure
         #[arg(default_value = "single")]
         kind: ExampleKind,
     },
 }
 
-/// Where a configuration comes from, beside the environment.
+/// Configuration sources other than the environment.
 #[derive(Debug, Args)]
 pub(super) struct SourceArgs {
     /// Configuration file
     #[arg(short, long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
-    /// Set one value of the configuration; may be given again
+    /// Override a configuration key; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(super) set: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum ExampleKind {
+    /// A core, which stores the cluster state
     Core,
+    /// A replicant, which serves MQTT clients
     Replicant,
-    /// Both in one
+    /// A single node with both roles
     Single,
 }
 
@@ -324,12 +327,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_commands_are_consistent() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn global_options_stand_anywhere() {
+    fn global_options_are_accepted_in_any_position() {
         for line in [
             "quorate --dir /d cluster status",
             "quorate cluster --dir /d status",
@@ -341,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn the_directory_of_dev_is_its_own() {
+    fn dev_parses_its_own_dir_option() {
         let cli = Cli::try_parse_from(["quorate", "dev", "--dir", "/d"]).unwrap();
         let Command::Dev(args) = cli.command else {
             panic!("{:?}", cli.command);

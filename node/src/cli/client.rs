@@ -1,4 +1,5 @@
-//! `quorate client`, `quorate route` and `quorate ban`.
+//! The `quorate client`, `quorate route` and `quorate ban` commands, which call the admin API and
+//! format the results.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{BanInfo, BanRequest, ClientInfo, RouteInfo};
@@ -16,7 +17,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     match command {
         ClientCommand::List(args) => {
-            let page = client.list_clients(&args.span()).await?;
+            let page = client.list_clients(&args.page_request()).await?;
             if args.json {
                 return output.json(&page);
             }
@@ -24,19 +25,19 @@ pub(super) async fn run(
                 return output.line("no clients");
             }
             output.text(&client_table(&page.clients).render(output.palette))?;
-            tell_rest(output, page.total, page.next.as_deref());
+            print_next_page_hint(output, page.total, page.next.as_deref());
             Ok(())
         }
         ClientCommand::Show { id, json } => {
             let info = client.show_client(&id).await?;
             match json {
                 true => output.json(&info),
-                false => output.text(&portrait(&info)),
+                false => output.text(&render_details(&info)),
             }
         }
         ClientCommand::Kick { id } => {
             client.kick_client(&id).await?;
-            output.line(&format!("the node of {} was told to end it", one_line(&id)))
+            output.line(&format!("requested disconnection of {}", one_line(&id)))
         }
     }
 }
@@ -46,24 +47,24 @@ pub(super) async fn run_route(
     command: RouteCommand,
     output: &Output,
 ) -> Result<(), Failure> {
-    let (page, nobody, json) = match command {
+    let (page, empty_message, json) = match command {
         RouteCommand::List(args) => {
-            let page = client.list_routes(&args.span()).await?;
-            (page, "nobody has subscribed to anything", args.json)
+            let page = client.list_routes(&args.page_request()).await?;
+            (page, "no routes", args.json)
         }
         RouteCommand::Match { topic, page: args } => {
-            let page = client.match_routes(&topic, &args.span()).await?;
-            (page, "nobody has subscribed to that topic", args.json)
+            let page = client.match_routes(&topic, &args.page_request()).await?;
+            (page, "no routes match this topic", args.json)
         }
     };
     if json {
         return output.json(&page);
     }
     if page.routes.is_empty() {
-        return output.line(nobody);
+        return output.line(empty_message);
     }
     output.text(&route_table(&page.routes).render(output.palette))?;
-    tell_rest(output, page.total, page.next.as_deref());
+    print_next_page_hint(output, page.total, page.next.as_deref());
     Ok(())
 }
 
@@ -74,43 +75,50 @@ pub(super) async fn run_ban(
 ) -> Result<(), Failure> {
     match command {
         BanCommand::List(args) => {
-            let page = client.list_bans(&args.span()).await?;
+            let page = client.list_bans(&args.page_request()).await?;
             if args.json {
                 return output.json(&page);
             }
             if page.bans.is_empty() {
-                return output.line("nobody is banned");
+                return output.line("no bans");
             }
             output.text(&ban_table(&page.bans).render(output.palette))?;
-            tell_rest(output, page.total, page.next.as_deref());
+            print_next_page_hint(output, page.total, page.next.as_deref());
             Ok(())
         }
-        BanCommand::Add { who, ttl, reason } => {
+        BanCommand::Add {
+            subject,
+            ttl,
+            reason,
+        } => {
             let request = BanRequest {
-                who: who.clone(),
+                subject: subject.clone(),
                 reason,
                 ttl_s: ttl.map(|ttl| ttl.seconds),
             };
             client.ban(&request).await?;
-            output.line(&format!("{} is banned on all nodes", one_line(&who)))
+            output.line(&format!("{} is banned on all nodes", one_line(&subject)))
         }
-        BanCommand::Remove { who } => {
-            client.unban(&who).await?;
-            output.line(&format!("{} may connect again", one_line(&who)))
+        BanCommand::Remove { subject } => {
+            client.unban(&subject).await?;
+            output.line(&format!("removed the ban on {}", one_line(&subject)))
         }
     }
 }
 
-/// Where the list goes on.
-pub(super) fn tell_rest(output: &Output, total: u64, next: Option<&str>) {
+/// Tells the user how to get the next page, if there is one.
+pub(super) fn print_next_page_hint(output: &Output, total: u64, next: Option<&str>) {
     if let Some(next) = next {
-        output.note(&format!("there are more; {total} in all"));
-        output.hint(&format!("the same with --from {}", quoted(next)));
+        output.note(&format!("more results available ({total} in total)"));
+        output.hint(&format!(
+            "repeat the command with --from {}",
+            shell_quote(next)
+        ));
     }
 }
 
-/// For a shell.
-fn quoted(text: &str) -> String {
+/// Quotes `text` for a shell, using `$'..'` escapes if it contains control characters.
+fn shell_quote(text: &str) -> String {
     if !text.contains(char::is_control) {
         return format!("'{}'", text.replace('\'', r"'\''"));
     }
@@ -134,65 +142,65 @@ fn client_table(clients: &[ClientInfo]) -> Table {
     ]);
     for client in clients {
         let session = client.session.as_ref();
-        let (state, tone) = state(client);
-        table.row(vec![
+        let (state, tone) = state_label(client);
+        table.push_row(vec![
             Cell::new(&client.id),
             Cell::new(&client.node),
-            Cell::toned(state, tone),
-            Cell::of(session.and_then(|it| it.address.as_deref())),
-            Cell::of(session.and_then(|it| it.user.as_deref())),
-            Cell::of(session.map(|it| &it.protocol)),
-            Cell::of(session.map(|it| it.subscriptions)),
-            Cell::of(session.map(|it| it.queued)),
+            Cell::with_tone(state, tone),
+            Cell::optional(session.and_then(|info| info.address.as_deref())),
+            Cell::optional(session.and_then(|info| info.user.as_deref())),
+            Cell::optional(session.map(|info| &info.protocol)),
+            Cell::optional(session.map(|info| info.subscriptions)),
+            Cell::optional(session.map(|info| info.queued)),
         ]);
     }
     table
 }
 
-fn state(client: &ClientInfo) -> (&'static str, Tone) {
+fn state_label(client: &ClientInfo) -> (&'static str, Tone) {
     match &client.session {
         Some(session) if session.connected => ("connected", Tone::Good),
-        Some(_) => ("away", Tone::Faint),
+        Some(_) => ("offline", Tone::Faint),
         None => ("unknown", Tone::Bad),
     }
 }
 
-fn portrait(client: &ClientInfo) -> String {
+fn render_details(client: &ClientInfo) -> String {
     let mut lines = vec![
         ("client", client.id.clone()),
         ("node", client.node.clone()),
-        ("state", state(client).0.to_owned()),
+        ("state", state_label(client).0.to_owned()),
     ];
     if let Some(session) = &client.session {
-        let or_none = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
+        let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
         lines.extend([
-            ("address", or_none(&session.address)),
-            ("user", or_none(&session.user)),
+            ("address", or_dash(&session.address)),
+            ("user", or_dash(&session.user)),
             ("MQTT", session.protocol.clone()),
-            ("session lasts", lasts(session.expiry_s)),
+            ("session expiry", describe_expiry(session.expiry_s)),
             ("queued", session.queued.to_string()),
             ("unacknowledged", session.inflight.to_string()),
             ("subscriptions", session.subscriptions.to_string()),
         ]);
         lines.extend(session.filters.iter().map(|filter| ("", filter.clone())));
     }
-    let line = |(name, value): (&str, String)| format!("{name:<15}{}\n", one_line(&value));
-    lines.into_iter().map(line).collect()
+    let format_line = |(name, value): (&str, String)| format!("{name:<15}{}\n", one_line(&value));
+    lines.into_iter().map(format_line).collect()
 }
 
-/// As MQTT counts it.
-fn lasts(expiry_s: u32) -> String {
+/// Describes an MQTT session expiry interval, in which `u32::MAX` means never.
+fn describe_expiry(expiry_s: u32) -> String {
     match expiry_s {
-        0 => "as long as its connection".to_owned(),
-        u32::MAX => "for ever".to_owned(),
-        seconds => format!("{seconds} s longer than its connection"),
+        0 => "on disconnect".to_owned(),
+        u32::MAX => "never".to_owned(),
+        seconds => format!("{seconds}s after disconnect"),
     }
 }
 
 fn route_table(routes: &[RouteInfo]) -> Table {
     let mut table = Table::new(&[("FILTER", Align::Left), ("NODES", Align::Left)]);
     for route in routes {
-        table.row(vec![
+        table.push_row(vec![
             Cell::new(&route.filter),
             Cell::new(route.nodes.join(", ")),
         ]);
@@ -202,14 +210,14 @@ fn route_table(routes: &[RouteInfo]) -> Table {
 
 fn ban_table(bans: &[BanInfo]) -> Table {
     let mut table = Table::new(&[
-        ("WHO", Align::Left),
+        ("SUBJECT", Align::Left),
         ("UNTIL", Align::Left),
         ("REASON", Align::Left),
     ]);
     for ban in bans {
-        table.row(vec![
-            Cell::new(&ban.who),
-            Cell::of(ban.until.as_deref()),
+        table.push_row(vec![
+            Cell::new(&ban.subject),
+            Cell::optional(ban.until.as_deref()),
             Cell::new(&ban.reason),
         ]);
     }

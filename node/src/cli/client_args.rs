@@ -1,4 +1,5 @@
-//! What can be typed about clients.
+//! The clap definitions of `quorate client`, `session`, `route` and `ban`. Doc comments on commands
+//! and arguments are the `--help` text.
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -8,20 +9,20 @@ use super::ttl::Ttl;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClientCommand {
-    /// Show the clients of all nodes
+    /// List the MQTT clients of all nodes
     List(PageArgs),
-    /// Show one client, with its subscriptions
+    /// Show a client and its subscriptions
     Show {
-        /// The client id
+        /// MQTT client ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
-        /// Print JSON, for programs
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// End a client's connection and its session, on whatever node it is
+    /// Disconnect a client, on any node, and discard its session
     Kick {
-        /// The client id
+        /// MQTT client ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
     },
@@ -29,26 +30,26 @@ pub(super) enum ClientCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SessionCommand {
-    /// Show the sessions that the cluster keeps
+    /// List persistent sessions
     List {
-        /// Those first that have messages waiting and are furthest behind: they lose some next
-        #[arg(long, conflicts_with = "from")]
-        neediest: bool,
+        /// Sort by lag, sessions with a backlog first; these are the next to lose messages
+        #[arg(long, alias = "neediest", conflicts_with = "from")]
+        by_backlog: bool,
         #[command(flatten)]
         page: PageArgs,
     },
-    /// Show one session, with its subscriptions
+    /// Show a persistent session and its subscriptions
     Show {
-        /// The id of its client
+        /// MQTT client ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
-        /// Print JSON, for programs
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// End a session, with what waits for its client, and the connection if there is one
+    /// Delete a session and its backlog, and disconnect its client
     Drop {
-        /// The id of its client
+        /// MQTT client ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
     },
@@ -56,11 +57,11 @@ pub(super) enum SessionCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RouteCommand {
-    /// Show the topic filters that clients have subscribed to, and on which nodes
+    /// List subscribed topic filters and the nodes that have subscribers
     List(PageArgs),
-    /// Show the filters that match a topic, and so where its messages go
+    /// List the filters that match a topic, and the nodes its messages go to
     Match {
-        /// A topic name, like plant/7/heat
+        /// Topic name, such as plant/7/heat
         topic: String,
         #[command(flatten)]
         page: PageArgs,
@@ -69,43 +70,43 @@ pub(super) enum RouteCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BanCommand {
-    /// Show who may not connect
+    /// List active bans
     List(PageArgs),
-    /// Ban somebody on all nodes, and end the connections that are there
+    /// Add a cluster-wide ban and disconnect the matching clients
     Add {
-        /// client:ID, user:NAME (of who has shown that he is it) or address:IP
-        who: String,
-        /// How long, like 30m, 24h or 7d [default: until it is lifted]
+        /// What to ban: client:ID, user:NAME (an authenticated user) or address:IP
+        subject: String,
+        /// Duration of the ban, such as 30m, 24h or 7d [default: until removed]
         #[arg(long = "for", value_name = "TIME", allow_hyphen_values = true)]
         ttl: Option<Ttl>,
-        /// What `quorate ban list` is to say about it
+        /// Reason, shown by `quorate ban list`
         #[arg(long, default_value = "")]
         reason: String,
     },
-    /// Lift a ban
+    /// Remove a ban
     Remove {
-        /// As `quorate ban list` shows it
-        who: String,
+        /// Banned subject, as shown by `quorate ban list`
+        subject: String,
     },
 }
 
-/// A list may be very long.
+/// Options shared by the paginated list commands.
 #[derive(Debug, Args)]
 pub(super) struct PageArgs {
-    /// Begin here, and not with the first
+    /// Start the list at this entry
     #[arg(long, value_name = "NAME")]
     pub(super) from: Option<String>,
-    /// How many to show
-    #[arg(long, value_name = "N", default_value_t = PageRequest::DEFAULT)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(PageRequest::MAX)))]
+    /// Maximum number of entries to show
+    #[arg(long, value_name = "N", default_value_t = PageRequest::DEFAULT_LIMIT)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(PageRequest::MAX_LIMIT)))]
     pub(super) limit: u32,
-    /// Print JSON, for programs
+    /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
 }
 
 impl PageArgs {
-    pub(super) fn span(&self) -> PageRequest {
+    pub(super) fn page_request(&self) -> PageRequest {
         PageRequest {
             from: self.from.clone(),
             limit: self.limit,

@@ -1,11 +1,12 @@
-//! `quorate config`: what a node would run with.
+//! `quorate config`: validates and shows the configuration, and generates examples and user
+//! entries. Needs no running node.
 
 use std::io::{BufRead, Read};
 use std::path::Path;
 
 use quorate_admin::api::{Code, Problem};
 use quorate_broker::user_line;
-use quorate_conf::{Kind, example};
+use quorate_conf::example;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::args::{ConfigCommand, ExampleKind};
@@ -13,7 +14,7 @@ use super::{Failure, Output};
 use crate::config::load;
 use crate::mqtt;
 
-/// `dir` is the global `--dir`, if it was given.
+/// Runs `command`. `dir` is the global `--dir`, if given.
 pub(super) fn run(
     command: &ConfigCommand,
     dir: Option<&Path>,
@@ -36,42 +37,42 @@ pub(super) fn run(
             let line = user_line(name, &password, *iterations);
             output.line(&line.map_err(|error| Problem::new(Code::Usage, error.to_string()))?)
         }
-        ConfigCommand::Example { kind } => output.text(example(kind_of(*kind))),
+        ConfigCommand::Example { kind } => output.text(example(to_config_kind(*kind))),
     }
 }
 
-/// One line of standard input, which a terminal does not show.
+/// Reads one line from stdin, with echo disabled if stdin is a terminal.
 fn read_password(output: &Output) -> Result<String, Failure> {
     let mut input = std::io::stdin().lock();
-    let shown = tcgetattr(&input).ok();
-    if let Some(shown) = &shown {
-        output.note("type the password; it is not shown");
-        let mut hidden = shown.clone();
-        hidden.local_modes.remove(LocalModes::ECHO);
-        // Where it stays visible, the password is read all the same.
-        let _ = tcsetattr(&input, OptionalActions::Now, &hidden);
+    let original_termios = tcgetattr(&input).ok();
+    if let Some(original_termios) = &original_termios {
+        output.note("enter the password (input is hidden)");
+        let mut no_echo = original_termios.clone();
+        no_echo.local_modes.remove(LocalModes::ECHO);
+        // Best effort: the password is read even if echo cannot be disabled.
+        let _ = tcsetattr(&input, OptionalActions::Now, &no_echo);
     }
     let line = input.by_ref().lines().next();
-    if let Some(shown) = &shown {
-        let _ = tcsetattr(&input, OptionalActions::Now, shown);
+    if let Some(original_termios) = &original_termios {
+        let _ = tcsetattr(&input, OptionalActions::Now, original_termios);
     }
     match line {
         Some(Ok(password)) => Ok(password),
         Some(Err(error)) => Err(Failure::usage(
-            format!("the password cannot be read: {error}"),
-            "it is one line of text on standard input",
+            format!("cannot read the password: {error}"),
+            "provide it as one line of UTF-8 text on stdin",
         )),
         None => Err(Failure::usage(
-            "there is no password",
-            "it is the first line of standard input",
+            "no password given",
+            "provide it as the first line of stdin",
         )),
     }
 }
 
-fn kind_of(kind: ExampleKind) -> Kind {
+fn to_config_kind(kind: ExampleKind) -> quorate_conf::ExampleKind {
     match kind {
-        ExampleKind::Core => Kind::Core,
-        ExampleKind::Replicant => Kind::Replicant,
-        ExampleKind::Single => Kind::Single,
+        ExampleKind::Core => quorate_conf::ExampleKind::Core,
+        ExampleKind::Replicant => quorate_conf::ExampleKind::Replicant,
+        ExampleKind::Single => quorate_conf::ExampleKind::Single,
     }
 }

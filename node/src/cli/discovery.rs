@@ -1,4 +1,4 @@
-//! `quorate cluster discovery`.
+//! `quorate cluster discovery`: shows, enables or disables a node's discovery of core addresses.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::DiscoveryStatus;
@@ -9,7 +9,8 @@ use super::table::{Align, Cell, Table};
 use super::text::one_line;
 use super::{Failure, Output};
 
-const MANUAL: &str = "this node looks for no cores: cluster.discovery_strategy is \"manual\"";
+const MANUAL_STRATEGY_MESSAGE: &str =
+    "discovery is not configured: cluster.discovery_strategy is \"manual\"";
 
 pub(super) async fn run(
     client: AdminClient,
@@ -21,7 +22,7 @@ pub(super) async fn run(
             let status = client.discovery().await?;
             return match status {
                 status if json => output.json(&status),
-                None => output.line(MANUAL),
+                None => output.line(MANUAL_STRATEGY_MESSAGE),
                 Some(status) => {
                     output.text(&render(&status, output.palette))?;
                     if let Some(problem) = &status.problem {
@@ -37,40 +38,43 @@ pub(super) async fn run(
     };
     client.set_discovery(enabled).await?;
     output.line(match enabled {
-        true => "this node looks for cores while it needs some",
+        true => "discovery enabled: this node searches for cores when it needs them",
         false => {
-            "this node looks for no cores any more, and is not found by others that do, also after its \
-             next start"
+            "discovery disabled: this node no longer searches for cores or advertises itself, \
+             even after a restart"
         }
     })
 }
 
 fn render(status: &DiscoveryStatus, palette: Palette) -> String {
     let label = |label| palette.paint(Tone::Strong, label);
-    let answered = match status.answered_s {
-        Some(seconds) => format!("{seconds} s ago"),
+    let last_success = match status.last_success_s {
+        Some(seconds) => format!("{seconds}s ago"),
         None => String::from("-"),
     };
     let mut text = format!(
-        "{} {}   {} {}   {} {answered}\n",
+        "{} {}   {} {}   {} {last_success}\n",
         label("DISCOVERY"),
         one_line(&status.strategy),
         label("ENABLED"),
         if status.enabled { "yes" } else { "no" },
-        label("LAST ANSWER"),
+        label("LAST SUCCESS"),
     );
     if !status.found.is_empty() {
-        let mut table = Table::new(&[("ADDRESS", Align::Left), ("ANSWER", Align::Left)]);
-        for place in &status.found {
-            table.row(vec![
-                Cell::new(&place.address),
-                Cell::of(place.answer.as_deref()),
+        let mut table = Table::new(&[("ADDRESS", Align::Left), ("STATUS", Align::Left)]);
+        for discovered in &status.found {
+            table.push_row(vec![
+                Cell::new(&discovered.address),
+                Cell::optional(discovered.status.as_deref()),
             ]);
         }
         text.push_str(&table.render(palette));
     }
-    if let Some(waits_for) = &status.waits_for {
-        text.push_str(&format!("in no cluster yet: {}\n", one_line(waits_for)));
+    if let Some(waiting_for) = &status.waiting_for {
+        text.push_str(&format!(
+            "not in a cluster yet: {}\n",
+            one_line(waiting_for)
+        ));
     }
     text
 }
@@ -82,29 +86,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_found_and_what_is_waited_for() {
-        let place = |address: &str, answer: Option<&str>| DiscoveredAddress {
+    fn renders_addresses_and_waiting_reason() {
+        let discovered = |address: &str, status: Option<&str>| DiscoveredAddress {
             address: address.to_owned(),
-            answer: answer.map(str::to_owned),
+            status: status.map(str::to_owned),
         };
         let status = DiscoveryStatus {
             strategy: "dns".to_owned(),
             enabled: true,
-            answered_s: Some(2),
+            last_success_s: Some(2),
             found: vec![
-                place("10.0.0.1:4370", Some("core1@10.0.0.1, in no cluster yet")),
-                place("10.0.0.2:4370", None),
+                discovered(
+                    "10.0.0.1:4370",
+                    Some("core1@10.0.0.1, not in a cluster yet"),
+                ),
+                discovered("10.0.0.2:4370", None),
             ],
             problem: None,
             hint: None,
-            waits_for: Some("2 of 3 cores are there".to_owned()),
+            waiting_for: Some("found 2 of 3 cores".to_owned()),
         };
         let expected = "\
-DISCOVERY dns   ENABLED yes   LAST ANSWER 2 s ago
-ADDRESS        ANSWER
-10.0.0.1:4370  core1@10.0.0.1, in no cluster yet
+DISCOVERY dns   ENABLED yes   LAST SUCCESS 2s ago
+ADDRESS        STATUS
+10.0.0.1:4370  core1@10.0.0.1, not in a cluster yet
 10.0.0.2:4370  -
-in no cluster yet: 2 of 3 cores are there
+not in a cluster yet: found 2 of 3 cores
 ";
         assert_eq!(render(&status, Palette { enabled: false }), expected);
     }

@@ -1,4 +1,4 @@
-//! How a command ends when it does not end well.
+//! The error type of CLI commands, which determines what is printed on stderr and the exit code.
 
 use std::io;
 use std::process::ExitCode;
@@ -11,46 +11,47 @@ use super::output::Output;
 
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// To be told on stderr.
-    Told(Problem),
-    /// All that is wrong with a configuration, at once.
+    /// An error, with an optional hint, to print on stderr.
+    Problem(Problem),
+    /// All errors found in the configuration, printed together.
     Configuration(ConfigError),
-    /// Help was asked for by leaving something out; it is on stderr already.
-    Shown(Code),
-    /// Who read our output has seen enough, as `head` does.
+    /// The explanation is already on stderr; only the exit code remains to be set.
+    AlreadyReported(Code),
+    /// The reader closed stdout, as `head` does. This counts as success.
     OutputClosed,
 }
 
 impl Failure {
     pub(crate) fn internal(error: impl Into<String>) -> Self {
-        Self::Told(Problem::new(Code::Internal, error))
+        Self::Problem(Problem::new(Code::Internal, error))
     }
 
     pub(crate) fn usage(error: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::Told(Problem::new(Code::Usage, error).with_hint(hint))
+        Self::Problem(Problem::new(Code::Usage, error).with_hint(hint))
     }
 
+    /// Prints the failure and returns the exit code for it.
     pub(super) fn report(&self, output: &Output) -> ExitCode {
         match self {
-            Self::Told(problem) => {
+            Self::Problem(problem) => {
                 output.problem(problem);
                 ExitCode::from(problem.code.exit_code())
             }
             Self::Configuration(error) => {
                 for problem in error.problems() {
-                    output.problem(&told(problem));
+                    output.problem(&from_config_problem(problem));
                 }
                 ExitCode::from(Code::Configuration.exit_code())
             }
-            Self::Shown(code) => ExitCode::from(code.exit_code()),
+            Self::AlreadyReported(code) => ExitCode::from(code.exit_code()),
             Self::OutputClosed => ExitCode::SUCCESS,
         }
     }
 }
 
-fn told(problem: &quorate_conf::Problem) -> Problem {
+fn from_config_problem(problem: &quorate_conf::Problem) -> Problem {
     Problem {
-        error: problem.what().to_owned(),
+        error: problem.message().to_owned(),
         hint: problem.hint().map(str::to_owned),
         code: Code::Configuration,
     }
@@ -64,22 +65,22 @@ impl From<ConfigError> for Failure {
 
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
-        Self::Told(problem)
+        Self::Problem(problem)
     }
 }
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        Self::Told(error.into())
+        Self::Problem(error.into())
     }
 }
 
-/// From writing to stdout; other I/O says what it was about.
+/// For errors writing to stdout. Other I/O errors should be given context by the caller.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::OutputClosed,
-            _ => Self::internal(format!("can't write the output: {error}")),
+            _ => Self::internal(format!("cannot write output: {error}")),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `quorate node health`: for people, and for those that restart a node or send clients elsewhere.
+//! `quorate node health`: runs the liveness or readiness probe and reports the result in the exit
+//! code, for operators, supervisors and load balancers.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{Code, Problem};
@@ -6,16 +7,20 @@ use quorate_admin::api::{Code, Problem};
 use super::text::one_line;
 use super::{Failure, Output};
 
-pub(super) async fn run(client: AdminClient, live: bool, output: &Output) -> Result<(), Failure> {
-    if live {
+pub(super) async fn run(
+    client: AdminClient,
+    liveness_only: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    if liveness_only {
         return match client.is_alive().await? {
-            true => output.line("the node answers"),
-            false => Err(Problem::new(Code::Unavailable, "the node does not live").into()),
+            true => output.line("the node is alive"),
+            false => Err(Problem::new(Code::Unavailable, "liveness check failed").into()),
         };
     }
-    let (is_ready, lines) = client.readiness().await?;
-    // What a server has said that discovery asks may be in there.
-    lines
+    let (is_ready, report) = client.readiness().await?;
+    // Sanitise each line: it may quote an error from an external discovery server.
+    report
         .lines()
         .try_for_each(|line| output.line(&one_line(line)))?;
     match is_ready {

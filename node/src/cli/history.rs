@@ -1,4 +1,4 @@
-//! `quorate cluster history`.
+//! `quorate cluster history`: prints recent membership events as a table or as JSON.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::HistoryEvent;
@@ -17,7 +17,7 @@ pub(super) async fn run(
         return output.json(&events);
     }
     if events.is_empty() {
-        return output.line("no history: this node is in no cluster yet");
+        return output.line("no history: this node is not in a cluster yet");
     }
     output.text(&table(&events).render(output.palette))
 }
@@ -26,15 +26,15 @@ fn table(events: &[HistoryEvent]) -> Table {
     let mut table = Table::new(&[
         ("REVISION", Align::Right),
         ("TIME", Align::Left),
-        ("WHAT", Align::Left),
+        ("EVENT", Align::Left),
         ("BY", Align::Left),
     ]);
     for event in events {
-        table.row(vec![
+        table.push_row(vec![
             Cell::new(event.revision.to_string()),
             Cell::new(&event.time),
-            Cell::new(&event.what),
-            Cell::of(event.by.as_deref()),
+            Cell::new(&event.event),
+            Cell::optional(event.by.as_deref()),
         ]);
     }
     table
@@ -46,11 +46,11 @@ mod tests {
     use crate::cli::palette::Palette;
 
     #[test]
-    fn a_table_of_events() {
-        let event = |revision, what: &str, by: Option<&str>| HistoryEvent {
+    fn renders_events_as_table() {
+        let event = |revision, description: &str, by: Option<&str>| HistoryEvent {
             revision,
             time: "2030-01-01T00:00:00Z".to_owned(),
-            what: what.to_owned(),
+            event: description.to_owned(),
             by: by.map(str::to_owned),
         };
         let events = [
@@ -58,7 +58,7 @@ mod tests {
             event(1204, "core2@h joined", Some("core2@h")),
         ];
         let expected = "\
-REVISION  TIME                  WHAT            BY
+REVISION  TIME                  EVENT           BY
        1  2030-01-01T00:00:00Z  cluster formed  -
     1204  2030-01-01T00:00:00Z  core2@h joined  core2@h
 ";

@@ -1,4 +1,5 @@
-//! Forming, joining, leaving, and removing who can't leave any more.
+//! CLI commands that change the cluster: `node init`, `node join`, `node leave`, `cluster
+//! force-leave` and `cluster rotate-ca`.
 
 use std::io::{self, Read};
 
@@ -8,22 +9,22 @@ use quorate_conf::CoreAddress;
 use quorate_model::cluster::node_name::NodeName;
 
 use super::args::JoinArgs;
-use super::progress::follow;
+use super::progress::wait_for_operation;
 use super::status::name_and_id;
 use super::text::one_line;
 use super::{Failure, Output};
 
-const JOIN_HINT: &str = "write `quorate node join --core NAME@HOST[:PORT]`, where NAME@HOST is a \
-                         core that `quorate cluster status` shows over there";
+const JOIN_HINT: &str = "use `quorate node join --core NAME@HOST[:PORT]`, where NAME@HOST is a \
+                         core listed by `quorate cluster status` on the cluster to join";
 
-/// A token has some hundred bytes.
+/// Limit on the input read from stdin. A real token is a few hundred bytes at most.
 const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 
 pub(super) async fn init(client: AdminClient, output: &Output) -> Result<(), Failure> {
     client.init().await?;
     let status = client.status().await?;
     output.line(&format!(
-        "{} formed the cluster {}",
+        "{} created cluster {}",
         one_line(&status.this_node.name),
         name_and_id(&status)
     ))
@@ -34,19 +35,19 @@ pub(super) async fn join(
     args: JoinArgs,
     output: &Output,
 ) -> Result<(), Failure> {
-    let core = core(args.core.as_deref())?;
+    let core = parse_core(args.core.as_deref())?;
     let request = JoinRequest {
         core: core.to_string(),
-        token: args.token.map(token).transpose()?,
+        token: args.token.map(resolve_token).transpose()?,
         wipe: args.wipe,
     };
     client.join(&request).await?;
-    follow(&client, "join", output).await
+    wait_for_operation(&client, "join", output).await
 }
 
 pub(super) async fn leave(client: AdminClient, output: &Output) -> Result<(), Failure> {
     client.leave().await?;
-    follow(&client, "leave", output).await
+    wait_for_operation(&client, "leave", output).await
 }
 
 pub(super) async fn force_leave(
@@ -57,11 +58,11 @@ pub(super) async fn force_leave(
     let name = NodeName::new(name).map_err(|error| {
         Failure::usage(
             error.to_string(),
-            "`quorate cluster status` shows the names",
+            "run `quorate cluster status` to see the node names",
         )
     })?;
     client.force_leave(name.as_str()).await?;
-    output.line(&format!("{} is removed from the cluster", name.as_str()))
+    output.line(&format!("removed {} from the cluster", name.as_str()))
 }
 
 pub(super) async fn rotate_ca(
@@ -70,29 +71,28 @@ pub(super) async fn rotate_ca(
     output: &Output,
 ) -> Result<(), Failure> {
     if finish {
-        client.finish_rotation().await?;
-        return output.line("only the new certificate authority is trusted now");
+        client.finish_ca_rotation().await?;
+        return output.line("CA rotation finished: only the new CA is trusted");
     }
-    client.rotate_authority().await?;
+    client.rotate_ca().await?;
     output
-        .line("both certificate authorities are trusted, and the nodes renew their certificates")?;
-    output.hint("when all have renewed: quorate cluster rotate-ca --finish");
+        .line("CA rotation started: both CAs are trusted while nodes renew their certificates")?;
+    output.hint("once all nodes have renewed, run: quorate cluster rotate-ca --finish");
     Ok(())
 }
 
-fn core(given: Option<&str>) -> Result<CoreAddress, Failure> {
-    let given =
-        given.ok_or_else(|| Failure::usage("join needs --core: a core to join", JOIN_HINT))?;
-    given
-        .parse()
-        .map_err(|error| Failure::usage(format!("--core {given}: {error}"), JOIN_HINT))
+fn parse_core(arg: Option<&str>) -> Result<CoreAddress, Failure> {
+    let arg = arg.ok_or_else(|| Failure::usage("missing --core: the core to join", JOIN_HINT))?;
+    arg.parse()
+        .map_err(|error| Failure::usage(format!("--core {arg}: {error}"), JOIN_HINT))
 }
 
-fn token(given: String) -> Result<Secret, Failure> {
-    let token = if given == "-" { read_token()? } else { given };
+/// Returns the `--token` value, reading it from stdin if it is `-`.
+fn resolve_token(arg: String) -> Result<Secret, Failure> {
+    let token = if arg == "-" { read_token()? } else { arg };
     let token = token.trim();
     if token.is_empty() {
-        let hint = "`quorate token create --role core`, on a core of the cluster, makes one";
+        let hint = "create one on a core of the cluster: quorate token create --role core";
         return Err(Failure::usage("the token is empty", hint));
     }
     Ok(Secret::new(token))
@@ -100,8 +100,9 @@ fn token(given: String) -> Result<Secret, Failure> {
 
 fn read_token() -> Result<String, Failure> {
     let mut token = String::new();
-    let read = io::stdin().take(MAX_TOKEN_BYTES).read_to_string(&mut token);
-    read.map_err(|error| Failure::internal(format!("can't read the token from stdin: {error}")))?;
+    let result = io::stdin().take(MAX_TOKEN_BYTES).read_to_string(&mut token);
+    result
+        .map_err(|error| Failure::internal(format!("cannot read the token from stdin: {error}")))?;
     Ok(token)
 }
 
@@ -111,26 +112,32 @@ mod tests {
 
     use super::*;
 
-    fn told(failure: Failure) -> Problem {
+    fn unwrap_problem(failure: Failure) -> Problem {
         match failure {
-            Failure::Told(problem) => problem,
+            Failure::Problem(problem) => problem,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn a_core_is_needed() {
-        for given in [None, Some("10.0.0.1"), Some("core1@host:x")] {
-            let problem = told(core(given).unwrap_err());
+    fn missing_or_invalid_core_is_a_usage_error() {
+        for arg in [None, Some("10.0.0.1"), Some("core1@host:x")] {
+            let problem = unwrap_problem(parse_core(arg).unwrap_err());
             assert_eq!(problem.code, Code::Usage);
             assert!(problem.hint.unwrap().contains("--core NAME@HOST[:PORT]"));
         }
-        assert_eq!(core(Some("a@h:1")).unwrap().to_string(), "a@h:1");
+        assert_eq!(parse_core(Some("a@h:1")).unwrap().to_string(), "a@h:1");
     }
 
     #[test]
-    fn a_token_loses_its_line_end() {
-        assert_eq!(token("abc\n".to_owned()).unwrap(), Secret::new("abc"));
-        assert_eq!(told(token(" ".to_owned()).unwrap_err()).code, Code::Usage);
+    fn token_is_trimmed_and_must_not_be_empty() {
+        assert_eq!(
+            resolve_token("abc\n".to_owned()).unwrap(),
+            Secret::new("abc")
+        );
+        assert_eq!(
+            unwrap_problem(resolve_token(" ".to_owned()).unwrap_err()).code,
+            Code::Usage
+        );
     }
 }

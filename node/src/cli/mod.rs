@@ -1,9 +1,10 @@
-//! The command line: parse it, do it, say how it went.
+//! The `quorate` command line: parses the arguments, runs the command and reports the result.
 //!
-//! ```text
-//! args (clap) -> one module a command -> AdminClient -> rendered text -> Output
-//!      \-> usage: what clap objects, in our words        Failure -> stderr, exit code
-//! ```
+//! - `args`, `client_args`, `ttl`: the clap definitions. `usage` rewords clap's errors.
+//! - `client`, `config`, `discovery`, `health`, `history`, `membership`, `session`, `status`,
+//!   `token`: the commands, most of which call a running node's admin API.
+//! - `output`, `palette`, `table`, `text`: printing. `progress`, `watch`, `interrupt`: live output.
+//! - `failure`: errors and exit codes.
 
 mod args;
 mod client;
@@ -41,26 +42,27 @@ pub(crate) use self::output::Output;
 use self::palette::ColorChoice;
 pub(crate) use self::table::{Align, Cell, Table};
 
-/// The file of the admin socket in a data directory.
-pub(crate) const SOCKET: &str = "admin.sock";
+/// File name of the admin socket in a data directory.
+pub(crate) const ADMIN_SOCKET_FILE: &str = "admin.sock";
 
+/// Runs the command given by `arguments`, which start with the program name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let (output, done) = match Cli::try_parse_from(&arguments) {
+    let (output, result) = match Cli::try_parse_from(&arguments) {
         Ok(cli) => {
             let output = Output::new(cli.global.color);
-            let done = execute(cli, &output);
-            (output, done)
+            let result = execute(cli, &output);
+            (output, result)
         }
         Err(error) => {
             let output = Output::new(ColorChoice::Auto);
-            let words = arguments.iter().skip(1).map(|it| it.to_string_lossy());
-            let words: Vec<String> = words.map(Into::into).collect();
-            let done = usage::explain(&error, &words, &output);
-            (output, done)
+            let args = arguments.iter().skip(1).map(|arg| arg.to_string_lossy());
+            let args: Vec<String> = args.map(Into::into).collect();
+            let result = usage::handle_parse_error(&error, &args, &output);
+            (output, result)
         }
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(&output),
     }
@@ -76,22 +78,34 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         }
         Command::Config(command) => config::run(&command, global.dir.as_deref(), output),
         Command::Completions { shell } => usage::write_completions(shell, output),
-        Command::Node(NodeCommand::Init) => ask(&global, |client| membership::init(client, output)),
+        Command::Node(NodeCommand::Init) => {
+            with_client(&global, |client| membership::init(client, output))
+        }
         Command::Node(NodeCommand::Join(args)) => {
-            ask(&global, |client| membership::join(client, args, output))
+            with_client(&global, |client| membership::join(client, args, output))
         }
         Command::Node(NodeCommand::Leave) => {
-            ask(&global, |client| membership::leave(client, output))
+            with_client(&global, |client| membership::leave(client, output))
         }
         Command::Node(NodeCommand::Health { live }) => {
-            ask(&global, |client| health::run(client, live, output))
+            with_client(&global, |client| health::run(client, live, output))
         }
         Command::Cluster(command) => run_cluster(&global, command, output),
-        Command::Token(command) => ask(&global, |client| token::run(client, command, output)),
-        Command::Client(command) => ask(&global, |it| client::run(it, command, output)),
-        Command::Session(command) => ask(&global, |it| session::run(it, command, output)),
-        Command::Route(command) => ask(&global, |it| client::run_route(it, command, output)),
-        Command::Ban(command) => ask(&global, |it| client::run_ban(it, command, output)),
+        Command::Token(command) => {
+            with_client(&global, |client| token::run(client, command, output))
+        }
+        Command::Client(command) => {
+            with_client(&global, |admin| client::run(admin, command, output))
+        }
+        Command::Session(command) => {
+            with_client(&global, |admin| session::run(admin, command, output))
+        }
+        Command::Route(command) => {
+            with_client(&global, |admin| client::run_route(admin, command, output))
+        }
+        Command::Ban(command) => {
+            with_client(&global, |admin| client::run_ban(admin, command, output))
+        }
     }
 }
 
@@ -101,22 +115,26 @@ fn run_cluster(
     output: &Output,
 ) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Status(args) => ask(global, |client| status::run(client, args, output)),
-        ClusterCommand::History(args) => ask(global, |client| history::run(client, args, output)),
-        ClusterCommand::ForceLeave { name } => ask(global, |client| {
+        ClusterCommand::Status(args) => {
+            with_client(global, |client| status::run(client, args, output))
+        }
+        ClusterCommand::History(args) => {
+            with_client(global, |client| history::run(client, args, output))
+        }
+        ClusterCommand::ForceLeave { name } => with_client(global, |client| {
             membership::force_leave(client, name, output)
         }),
         ClusterCommand::Discovery(command) => {
-            ask(global, |client| discovery::run(client, command, output))
+            with_client(global, |client| discovery::run(client, command, output))
         }
-        ClusterCommand::RotateCa { finish } => ask(global, |client| {
+        ClusterCommand::RotateCa { finish } => with_client(global, |client| {
             membership::rotate_ca(client, finish, output)
         }),
     }
 }
 
-/// Runs a conversation with the node that the command line means.
-fn ask<F>(global: &GlobalArgs, conversation: impl FnOnce(AdminClient) -> F) -> Result<(), Failure>
+/// Runs `action` with a client for the node selected by `--admin` or `--dir`.
+fn with_client<F>(global: &GlobalArgs, action: impl FnOnce(AdminClient) -> F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {
@@ -124,11 +142,11 @@ where
         Some(url) => {
             AdminClient::http(url).map_err(|error| Problem::new(Code::Usage, error.to_string()))?
         }
-        None => AdminClient::unix(global.data_dir().join(SOCKET)),
+        None => AdminClient::unix(global.data_dir().join(ADMIN_SOCKET_FILE)),
     };
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::internal(format!("can't start: {error}")))?
-        .block_on(conversation(client))
+        .map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))?
+        .block_on(action(client))
 }

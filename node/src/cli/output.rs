@@ -1,4 +1,5 @@
-//! The only place that prints.
+//! All printing of the CLI goes through `Output`: results to stdout, and errors, warnings, notes
+//! and hints to stderr.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -12,30 +13,31 @@ use super::text::one_line;
 
 #[derive(Debug)]
 pub(crate) struct Output {
+    /// Colours for stdout.
     pub(super) palette: Palette,
-    error_palette: Palette,
-    pub(super) is_terminal: bool,
-    error_is_terminal: bool,
+    stderr_palette: Palette,
+    pub(super) stdout_is_terminal: bool,
+    stderr_is_terminal: bool,
 }
 
 impl Output {
     pub(super) fn new(choice: ColorChoice) -> Self {
-        let is_terminal = io::stdout().is_terminal();
-        let error_is_terminal = io::stderr().is_terminal();
+        let stdout_is_terminal = io::stdout().is_terminal();
+        let stderr_is_terminal = io::stderr().is_terminal();
         Self {
-            palette: choice.palette(is_terminal),
-            error_palette: choice.palette(error_is_terminal),
-            is_terminal,
-            error_is_terminal,
+            palette: choice.palette(stdout_is_terminal),
+            stderr_palette: choice.palette(stderr_is_terminal),
+            stdout_is_terminal,
+            stderr_is_terminal,
         }
     }
 
-    /// Somebody watches, so something may move.
+    /// Returns whether both streams are terminals, so that progress can be animated.
     pub(super) fn is_interactive(&self) -> bool {
-        self.is_terminal && self.error_is_terminal
+        self.stdout_is_terminal && self.stderr_is_terminal
     }
 
-    /// Text as it is; it ends its own lines.
+    /// Writes `text` to stdout without adding a newline.
     pub(crate) fn text(&self, text: &str) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(text.as_bytes())?;
@@ -57,26 +59,26 @@ impl Output {
         self.line(&text)
     }
 
-    /// Help that was not asked for.
-    pub(super) fn error_text(&self, text: &str) {
-        // When stderr is gone there is nobody left to tell.
+    /// Writes `text` to stderr without adding a newline.
+    pub(super) fn write_stderr(&self, text: &str) {
+        // There is nowhere to report a failure to write to stderr.
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }
 
     pub(super) fn problem(&self, problem: &Problem) {
-        self.labelled(Tone::Bad, "error", &problem.error);
+        self.write_labelled(Tone::Bad, "error", &problem.error);
         if let Some(hint) = &problem.hint {
             self.hint(hint);
         }
     }
 
     pub(crate) fn warning(&self, text: &str) {
-        self.labelled(Tone::Warning, "warning", text);
+        self.write_labelled(Tone::Warning, "warning", text);
     }
 
     pub(crate) fn configuration_warnings(&self, warnings: &[quorate_conf::Problem]) {
         for warning in warnings {
-            self.warning(warning.what());
+            self.warning(warning.message());
             if let Some(hint) = warning.hint() {
                 self.hint(hint);
             }
@@ -84,21 +86,21 @@ impl Output {
     }
 
     pub(crate) fn note(&self, text: &str) {
-        self.labelled(Tone::Strong, "note", text);
+        self.write_labelled(Tone::Strong, "note", text);
     }
 
     pub(crate) fn hint(&self, text: &str) {
-        self.labelled(Tone::Strong, "hint", text);
+        self.write_labelled(Tone::Strong, "hint", text);
     }
 
-    /// What somebody else said.
-    pub(crate) fn aside(&self, speaker: &str, text: &str) {
-        let speaker = self.error_palette.paint(Tone::Faint, speaker);
-        self.error_text(&format!("{speaker} | {}\n", one_line(text)));
+    /// Relays a log line of a child process to stderr, prefixed with `source`.
+    pub(crate) fn log_line(&self, source: &str, text: &str) {
+        let source = self.stderr_palette.paint(Tone::Faint, source);
+        self.write_stderr(&format!("{source} | {}\n", one_line(text)));
     }
 
-    fn labelled(&self, tone: Tone, label: &str, text: &str) {
-        let label = self.error_palette.paint(tone, &format!("{label}:"));
-        self.error_text(&format!("{label} {}\n", one_line(text)));
+    fn write_labelled(&self, tone: Tone, label: &str, text: &str) {
+        let label = self.stderr_palette.paint(tone, &format!("{label}:"));
+        self.write_stderr(&format!("{label} {}\n", one_line(text)));
     }
 }

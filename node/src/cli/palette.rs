@@ -1,4 +1,4 @@
-//! Colours, where there is somebody to see them.
+//! Terminal colours for CLI output, honouring `--color` and `NO_COLOR`.
 
 use clap::ValueEnum;
 use clap::builder::styling::{AnsiColor, Style};
@@ -11,11 +11,11 @@ pub(crate) enum ColorChoice {
 }
 
 impl ColorChoice {
-    /// For a stream that is, or is not, a terminal.
+    /// Returns the palette for a stream, given whether that stream is a terminal.
     pub(super) fn palette(self, is_terminal: bool) -> Palette {
-        let wanted = || std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+        let env_allows_color = || std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         let enabled = match self {
-            Self::Auto => is_terminal && wanted(),
+            Self::Auto => is_terminal && env_allows_color(),
             Self::Always => true,
             Self::Never => false,
         };
@@ -23,6 +23,7 @@ impl ColorChoice {
     }
 }
 
+/// The meaning of a piece of text, which determines its style.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tone {
     Plain,
@@ -33,6 +34,7 @@ pub(super) enum Tone {
     Faint,
 }
 
+/// Applies ANSI styles to text, or leaves it unchanged if colour is disabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Palette {
     pub(super) enabled: bool,

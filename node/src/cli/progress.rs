@@ -1,4 +1,6 @@
-//! Work that goes on in the node, seen from outside.
+//! Shows the progress of a join or leave by polling the node's admin API.
+//!
+//! The operation runs in the node, so it continues if the command is interrupted.
 
 use std::time::{Duration, Instant};
 
@@ -11,109 +13,112 @@ use super::interrupt::interrupted;
 use super::text::one_line;
 use super::{Failure, Output};
 
-const PERIOD: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A node under load misses a beat; one that is gone for this long is gone.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long failed polls are tolerated, since a node under load may miss a few.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-const SPINNER: &str = "{spinner} {msg}";
-const BAR: &str = "{spinner} {msg} [{bar:30}] {percent}%";
+const SPINNER_TEMPLATE: &str = "{spinner} {msg}";
+const BAR_TEMPLATE: &str = "{spinner} {msg} [{bar:30}] {percent}%";
 
-/// Shows the work until it ends; `kind` is `join` or `leave`.
-pub(super) async fn follow(
+/// Shows the current operation until it finishes or Ctrl-C is pressed. `kind` is `join` or `leave`.
+pub(super) async fn wait_for_operation(
     client: &AdminClient,
     kind: &str,
     output: &Output,
 ) -> Result<(), Failure> {
-    let mut meter = Meter::new(output);
-    let finished = tokio::select! {
-        finished = poll(client, kind, &mut meter) => Some(finished),
+    let mut display = ProgressDisplay::new(output);
+    let result = tokio::select! {
+        result = poll(client, kind, &mut display) => Some(result),
         () = interrupted() => None,
     };
-    meter.clear();
-    let Some(finished) = finished else {
+    display.clear();
+    let Some(result) = result else {
         output.note(&format!(
-            "the {kind} goes on in the node; `quorate cluster status` shows how far it is"
+            "the {kind} continues in the background; check it with `quorate cluster status`"
         ));
-        return Err(Failure::Shown(Code::TryAgain));
+        return Err(Failure::AlreadyReported(Code::TryAgain));
     };
-    let finished = finished?;
-    if finished.ok {
-        return output.line(&one_line(&finished.message));
+    let result = result?;
+    if result.ok {
+        return output.line(&one_line(&result.message));
     }
-    let problem = finished.error;
+    let problem = result.error;
     Err(problem
-        .unwrap_or_else(|| Problem::new(Code::Internal, finished.message))
+        .unwrap_or_else(|| Problem::new(Code::Internal, result.message))
         .into())
 }
 
 async fn poll(
     client: &AdminClient,
     kind: &str,
-    meter: &mut Meter<'_>,
+    display: &mut ProgressDisplay<'_>,
 ) -> Result<OperationResult, Failure> {
-    let mut last_answer = Instant::now();
+    let mut last_response = Instant::now();
     loop {
-        match client.work().await {
-            Ok(Some(work)) if kind == "join" && work.kind == OperationKind::Leave => {
-                let error = "the join was given up: somebody has asked the node to leave";
+        match client.operation().await {
+            Ok(Some(operation)) if kind == "join" && operation.kind == OperationKind::Leave => {
+                let error = "the join was cancelled by a request to leave";
                 return Err(Problem::new(Code::TryAgain, error)
-                    .with_hint("`quorate cluster status` shows what became of it")
+                    .with_hint("run `quorate cluster status` to see the node's state")
                     .into());
             }
-            Ok(Some(work)) => {
-                last_answer = Instant::now();
-                if let Some(finished) = work.finished {
-                    return Ok(finished);
+            Ok(Some(operation)) => {
+                last_response = Instant::now();
+                if let Some(result) = operation.finished {
+                    return Ok(result);
                 }
-                meter.show(&work)?;
+                display.show(&operation)?;
             }
             Ok(None) => {
-                let error = format!("the node knows of no {kind} any more; was it restarted?");
+                let error = format!("the node has no record of the {kind}; it may have restarted");
                 return Err(Problem::new(Code::TryAgain, error)
-                    .with_hint("`quorate cluster status` shows what became of it")
+                    .with_hint("run `quorate cluster status` to see the node's state")
                     .into());
             }
             Err(error) => {
-                let is_answer = matches!(error, ClientError::Problem(_));
-                if is_answer || last_answer.elapsed() > PATIENCE {
+                let is_error_response = matches!(error, ClientError::Problem(_));
+                if is_error_response || last_response.elapsed() > UNREACHABLE_TIMEOUT {
                     return Err(error.into());
                 }
             }
         }
-        sleep(PERIOD).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A bar on a terminal, elsewhere a line a step.
-enum Meter<'a> {
+/// A progress bar on a terminal; otherwise one line each time the step changes.
+enum ProgressDisplay<'a> {
     Bar(ProgressBar),
     Lines {
         output: &'a Output,
-        last: Option<String>,
+        last_line: Option<String>,
     },
 }
 
-impl<'a> Meter<'a> {
+impl<'a> ProgressDisplay<'a> {
     fn new(output: &'a Output) -> Self {
         if output.is_interactive() {
             let bar = ProgressBar::no_length();
-            set_style(&bar, SPINNER);
-            bar.enable_steady_tick(PERIOD);
+            set_style(&bar, SPINNER_TEMPLATE);
+            bar.enable_steady_tick(POLL_INTERVAL);
             Self::Bar(bar)
         } else {
-            Self::Lines { output, last: None }
+            Self::Lines {
+                output,
+                last_line: None,
+            }
         }
     }
 
-    fn show(&mut self, work: &Operation) -> Result<(), Failure> {
+    fn show(&mut self, operation: &Operation) -> Result<(), Failure> {
         match self {
-            Self::Bar(bar) => draw(bar, work),
-            Self::Lines { output, last } => {
-                let line = step_of(work);
-                if last.as_ref() != Some(&line) {
+            Self::Bar(bar) => draw(bar, operation),
+            Self::Lines { output, last_line } => {
+                let line = describe_step(operation);
+                if last_line.as_ref() != Some(&line) {
                     output.line(&line)?;
-                    *last = Some(line);
+                    *last_line = Some(line);
                 }
             }
         }
@@ -127,34 +132,41 @@ impl<'a> Meter<'a> {
     }
 }
 
-fn draw(bar: &ProgressBar, work: &Operation) {
-    bar.set_message(label(work));
-    bar.set_length(work.total.unwrap_or(0));
-    bar.set_position(work.done.unwrap_or(0));
-    set_style(bar, if work.total.is_some() { BAR } else { SPINNER });
+fn draw(bar: &ProgressBar, operation: &Operation) {
+    bar.set_message(label(operation));
+    bar.set_length(operation.total.unwrap_or(0));
+    bar.set_position(operation.done.unwrap_or(0));
+    set_style(
+        bar,
+        if operation.total.is_some() {
+            BAR_TEMPLATE
+        } else {
+            SPINNER_TEMPLATE
+        },
+    );
 }
 
 fn set_style(bar: &ProgressBar, template: &str) {
-    // Both templates are valid; if one were not, the bar would look different.
+    // A test checks both templates; an invalid one would only leave the style unchanged.
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style.progress_chars("=> "));
     }
 }
 
-/// `learner: 1200/3400 entries`
-fn label(work: &Operation) -> String {
-    let step = step_of(work);
-    match (work.done, work.total) {
+/// Formats the step and its progress, such as `learner: 1200/3400 entries`.
+fn label(operation: &Operation) -> String {
+    let step = describe_step(operation);
+    match (operation.done, operation.total) {
         (Some(done), Some(total)) => format!("{step}: {done}/{total} entries"),
         (Some(done), None) => format!("{step}: {done} entries"),
         (None, _) => step,
     }
 }
 
-fn step_of(work: &Operation) -> String {
-    let step = one_line(&work.step);
-    match &work.obstacle {
-        Some(obstacle) => format!("{step}: {}", one_line(obstacle)),
+fn describe_step(operation: &Operation) -> String {
+    let step = one_line(&operation.step);
+    match &operation.last_error {
+        Some(last_error) => format!("{step}: {}", one_line(last_error)),
         None => step,
     }
 }
@@ -167,25 +179,25 @@ mod tests {
 
     #[test]
     fn templates_are_valid() {
-        for template in [SPINNER, BAR] {
+        for template in [SPINNER_TEMPLATE, BAR_TEMPLATE] {
             assert!(ProgressStyle::with_template(template).is_ok(), "{template}");
         }
     }
 
     #[test]
-    fn labels() {
-        let label = |done, total, obstacle: Option<&str>| {
+    fn label_shows_progress_and_last_error() {
+        let label = |done, total, last_error: Option<&str>| {
             label(&Operation {
                 kind: OperationKind::Join,
                 step: "learner".to_owned(),
                 done,
                 total,
-                obstacle: obstacle.map(str::to_owned),
+                last_error: last_error.map(str::to_owned),
                 finished: None,
             })
         };
-        let counted = label(Some(1200), Some(3400), None);
-        assert_eq!(counted, "learner: 1200/3400 entries");
+        let with_total = label(Some(1200), Some(3400), None);
+        assert_eq!(with_total, "learner: 1200/3400 entries");
         assert_eq!(label(Some(1200), None, None), "learner: 1200 entries");
         assert_eq!(label(None, None, None), "learner");
         assert_eq!(label(None, None, Some("no\nquorum")), "learner: no quorum");

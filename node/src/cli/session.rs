@@ -1,9 +1,9 @@
-//! `quorate session`.
+//! `quorate session`: lists, shows and deletes persistent sessions through the admin API.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::PersistentSessionInfo;
 
-use super::client::tell_rest;
+use super::client::print_next_page_hint;
 use super::client_args::SessionCommand;
 use super::palette::Tone;
 use super::table::{Align, Cell, Table};
@@ -16,35 +16,38 @@ pub(super) async fn run(
     output: &Output,
 ) -> Result<(), Failure> {
     match command {
-        SessionCommand::List { neediest, page } => {
-            let found = match neediest {
-                true => client.neediest_sessions(page.limit).await?,
-                false => client.list_sessions(&page.span()).await?,
+        SessionCommand::List { by_backlog, page } => {
+            let response = match by_backlog {
+                true => client.list_sessions_by_backlog(page.limit).await?,
+                false => client.list_sessions(&page.page_request()).await?,
             };
             if page.json {
-                return output.json(&found);
+                return output.json(&response);
             }
-            if found.sessions.is_empty() {
+            if response.sessions.is_empty() {
                 return output.line("no sessions");
             }
-            output.text(&table(&found.sessions).render(output.palette))?;
-            tell_rest(output, found.total, found.next.as_deref());
+            output.text(&table(&response.sessions).render(output.palette))?;
+            print_next_page_hint(output, response.total, response.next.as_deref());
             Ok(())
         }
         SessionCommand::Show { id, json } => {
             let info = client.show_session(&id).await?;
             match json {
                 true => output.json(&info),
-                false => output.text(&portrait(&info)),
+                false => output.text(&render_details(&info)),
             }
         }
         SessionCommand::Drop { id } if id.starts_with("$share/") => Err(Failure::usage(
-            format!("{} is a group, and ends with its members", one_line(&id)),
-            "end its members' sessions, or have them unsubscribe",
+            format!(
+                "{} is a shared subscription group and cannot be deleted",
+                one_line(&id)
+            ),
+            "delete its members' sessions, or have them unsubscribe",
         )),
         SessionCommand::Drop { id } => {
             client.kick_client(&id).await?;
-            output.line(&format!("the session of {} is ended", one_line(&id)))
+            output.line(&format!("deleted the session of {}", one_line(&id)))
         }
     }
 }
@@ -53,74 +56,77 @@ fn table(sessions: &[PersistentSessionInfo]) -> Table {
     let mut table = Table::new(&[
         ("CLIENT", Align::Left),
         ("NODE", Align::Left),
-        ("ENDS", Align::Left),
+        ("EXPIRES", Align::Left),
         ("SUBSCRIPTIONS", Align::Right),
-        ("WAITING", Align::Right),
-        ("BEHIND", Align::Right),
+        ("BACKLOG", Align::Right),
+        ("LAG", Align::Right),
     ]);
     for session in sessions {
-        table.row(vec![
+        table.push_row(vec![
             Cell::new(&session.client),
             match &session.node {
                 Some(node) => Cell::new(node),
-                None if is_group(session) => Cell::toned("group", Tone::Faint),
-                None => Cell::toned("away", Tone::Faint),
+                None if is_group(session) => Cell::with_tone("group", Tone::Faint),
+                None => Cell::with_tone("offline", Tone::Faint),
             },
-            Cell::new(ends(session)),
+            Cell::new(format_expiry(session)),
             Cell::new(session.subscriptions.to_string()),
-            Cell::new(waiting(session)),
-            Cell::new(session.behind.to_string()),
+            Cell::new(format_backlog(session)),
+            Cell::new(session.lag.to_string()),
         ]);
     }
     table
 }
 
-fn ends(session: &PersistentSessionInfo) -> &str {
-    match (&session.ends, &session.node) {
-        (Some(ends), _) => ends,
+fn format_expiry(session: &PersistentSessionInfo) -> &str {
+    match (&session.expires, &session.node) {
+        (Some(expires), _) => expires,
         (None, Some(_)) => "-",
         (None, None) if is_group(session) => "-",
         (None, None) => "never",
     }
 }
 
-/// The messages of a group are kept as if it were a client, by its filter.
+/// A shared subscription group is stored as a session whose client ID is its `$share/` filter.
 fn is_group(session: &PersistentSessionInfo) -> bool {
     session.client.starts_with("$share/")
 }
 
-/// How many messages there are for it, and a sign if there may be more.
-fn waiting(session: &PersistentSessionInfo) -> String {
-    match &session.waiting {
-        Some(waiting) if waiting.is_all => waiting.messages.to_string(),
-        Some(waiting) => format!("{}+", waiting.messages),
+/// Formats the number of backlog messages, with a `+` if the count is a lower bound.
+fn format_backlog(session: &PersistentSessionInfo) -> String {
+    match &session.backlog {
+        Some(backlog) if backlog.complete => backlog.messages.to_string(),
+        Some(backlog) => format!("{}+", backlog.messages),
         None => "-".to_owned(),
     }
 }
 
-fn portrait(session: &PersistentSessionInfo) -> String {
+fn render_details(session: &PersistentSessionInfo) -> String {
     let node = session.node.as_deref();
-    let bytes = session
-        .waiting
+    let backlog = session
+        .backlog
         .as_ref()
-        .filter(|waiting| waiting.messages > 0);
-    let bytes = bytes.map_or_else(String::new, |waiting| {
-        let more = if waiting.is_all { "" } else { "+" };
-        format!(", {}{more} bytes", waiting.bytes)
+        .filter(|backlog| backlog.messages > 0);
+    let size_suffix = backlog.map_or_else(String::new, |backlog| {
+        let plus = if backlog.complete { "" } else { "+" };
+        format!(", {}{plus} bytes", backlog.bytes)
     });
-    let (who, nowhere) = match is_group(session) {
+    let (id_label, node_placeholder) = match is_group(session) {
         true => ("group", "-"),
-        false => ("client", "- (it is away)"),
+        false => ("client", "- (offline)"),
     };
     let mut lines = vec![
-        (who, session.client.clone()),
-        ("node", node.unwrap_or(nowhere).to_owned()),
-        ("ends", ends(session).to_owned()),
-        ("waiting", format!("{} messages{bytes}", waiting(session))),
-        ("behind", format!("{} messages of the log", session.behind)),
+        (id_label, session.client.clone()),
+        ("node", node.unwrap_or(node_placeholder).to_owned()),
+        ("expires", format_expiry(session).to_owned()),
+        (
+            "backlog",
+            format!("{} messages{size_suffix}", format_backlog(session)),
+        ),
+        ("lag", format!("{} messages in the log", session.lag)),
         ("subscriptions", session.subscriptions.to_string()),
     ];
     lines.extend(session.filters.iter().map(|filter| ("", filter.clone())));
-    let line = |(name, value): (&str, String)| format!("{name:<15}{}\n", one_line(&value));
-    lines.into_iter().map(line).collect()
+    let format_line = |(name, value): (&str, String)| format!("{name:<15}{}\n", one_line(&value));
+    lines.into_iter().map(format_line).collect()
 }

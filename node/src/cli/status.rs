@@ -1,4 +1,5 @@
-//! `quorate cluster status`.
+//! `quorate cluster status`: renders the cluster summary, the node table and the state of the
+//! responding node.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{ClusterStatus, NodeState, NodeStatus, Phase};
@@ -9,6 +10,7 @@ use super::table::{Align, Cell, Table};
 use super::text::one_line;
 use super::{Failure, Output, watch};
 
+/// Number of characters of the cluster ID to show.
 const SHORT_ID_LENGTH: usize = 4;
 
 pub(super) async fn run(
@@ -25,8 +27,8 @@ pub(super) async fn run(
     } else {
         output.text(&render(&status, output.palette))?;
     }
-    if let Some(missing) = what_is_missing(&status) {
-        output.warning(&missing);
+    if let Some(warning) = stale_warning(&status) {
+        output.warning(&warning);
     }
     Ok(())
 }
@@ -37,28 +39,28 @@ pub(super) fn render(status: &ClusterStatus, palette: Palette) -> String {
         text.push_str(&header(status, palette));
         text.push_str(&table(&status.nodes).render(palette));
     }
-    if let Some(words) = about_this_node(status) {
-        text.push_str(&words);
+    if let Some(description) = describe_this_node(status) {
+        text.push_str(&description);
     }
     text
 }
 
-/// Why the status is stale, if it is.
-pub(super) fn what_is_missing(status: &ClusterStatus) -> Option<String> {
-    // A node in no cluster says so in other words.
+/// Returns a warning that explains why the status is stale, if it is.
+pub(super) fn stale_warning(status: &ClusterStatus) -> Option<String> {
+    // `describe_this_node` already covers a node that is not in a cluster.
     if !status.stale || status.cluster_id.is_none() {
         return None;
     }
     let quorum = status.quorum;
     let down = status.nodes.iter().filter(|node| is_down_core(node));
     let down: Vec<_> = down.map(|node| one_line(&node.name)).collect();
-    let who = if down.is_empty() {
+    let down_list = if down.is_empty() {
         String::new()
     } else {
         format!("; down: {}", down.join(", "))
     };
     Some(format!(
-        "no quorum answers, so this is what the node saw last: {} of {} cores answer, and {} must{who}",
+        "no quorum, so this status may be stale: {} of {} cores responding, {} required{down_list}",
         quorum.alive, quorum.voters, quorum.needed
     ))
 }
@@ -67,7 +69,7 @@ fn is_down_core(node: &NodeStatus) -> bool {
     node.state == NodeState::Down && node.roles.iter().any(|role| role == "core")
 }
 
-/// `quorate (6f1c…)`
+/// Formats the cluster name and shortened ID, such as `quorate (6f1c…)`.
 pub(super) fn name_and_id(status: &ClusterStatus) -> String {
     let name = one_line(&status.cluster_name);
     match &status.cluster_id {
@@ -118,22 +120,22 @@ fn table(nodes: &[NodeStatus]) -> Table {
         ("VERSION", Align::Left),
     ]);
     for node in nodes {
-        let (state, tone) = state(node.state);
-        table.row(vec![
+        let (state, tone) = state_label(node.state);
+        table.push_row(vec![
             Cell::new(&node.name),
             Cell::new(node.roles.join(",")),
-            Cell::toned(state, tone),
-            Cell::of(node.revision),
-            Cell::of(node.lag),
-            Cell::of(node.clients),
+            Cell::with_tone(state, tone),
+            Cell::optional(node.revision),
+            Cell::optional(node.lag),
+            Cell::optional(node.clients),
             Cell::new(&node.version),
         ]);
     }
     table
 }
 
-fn state(state: NodeState) -> (&'static str, Tone) {
-    match state {
+fn state_label(node_state: NodeState) -> (&'static str, Tone) {
+    match node_state {
         NodeState::Leader => ("leader", Tone::Good),
         NodeState::Follower => ("follower", Tone::Plain),
         NodeState::Learner => ("learner", Tone::Warning),
@@ -145,8 +147,9 @@ fn state(state: NodeState) -> (&'static str, Tone) {
     }
 }
 
-/// In words, where the table can't tell it, and what to type next.
-fn about_this_node(status: &ClusterStatus) -> Option<String> {
+/// Describes the responding node's membership and suggests next commands. Returns `None` for a
+/// member with nothing to report.
+fn describe_this_node(status: &ClusterStatus) -> Option<String> {
     let node = &status.this_node;
     let name = one_line(&node.name);
     let detail = match &node.detail {
@@ -158,20 +161,20 @@ fn about_this_node(status: &ClusterStatus) -> Option<String> {
         Phase::Member => Some(format!("{name}{detail}\n")),
         Phase::Joining => Some(format!("{name} is joining a cluster{detail}\n")),
         Phase::Leaving => Some(format!("{name} is leaving this cluster{detail}\n")),
-        // It looks for one by itself.
+        // An idle node has a detail only while discovery is looking for a cluster.
         Phase::Idle if !detail.is_empty() => Some(format!(
-            "{name} is in no cluster{detail}\n  \
-             quorate cluster discovery status   shows what it has found\n"
+            "{name} is not in a cluster{detail}\n  \
+             quorate cluster discovery status   show discovery progress\n"
         )),
         Phase::Idle => Some(format!(
-            "{name} is in no cluster{detail}\n  \
-             quorate node join --core NAME@HOST   joins one\n  \
-             quorate node init                    forms a new one\n"
+            "{name} is not in a cluster{detail}\n  \
+             quorate node join --core NAME@HOST   join a cluster\n  \
+             quorate node init                    create a new cluster\n"
         )),
         Phase::Removed => Some(format!(
-            "{name} is in no cluster any more{detail}\n  \
-             quorate node join --core NAME@HOST   joins one, as a new node\n  \
-             quorate node init                    forms a new one\n"
+            "{name} is no longer in a cluster{detail}\n  \
+             quorate node join --core NAME@HOST   join a cluster as a new node\n  \
+             quorate node init                    create a new cluster\n"
         )),
     }
 }

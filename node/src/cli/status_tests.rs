@@ -1,3 +1,5 @@
+//! Tests the text that `quorate cluster status` renders.
+
 use quorate_admin::api::{Quorum, ThisNode};
 
 use super::*;
@@ -18,7 +20,7 @@ fn node(name: &str, role: &str, state: NodeState, revision: Option<u64>) -> Node
     }
 }
 
-fn healthy() -> ClusterStatus {
+fn healthy_status() -> ClusterStatus {
     ClusterStatus {
         cluster_name: "quorate".to_owned(),
         cluster_id: Some("6f1c0a2b".to_owned()),
@@ -49,8 +51,8 @@ fn healthy() -> ClusterStatus {
     }
 }
 
-fn alone(phase: Phase, detail: Option<&str>) -> ClusterStatus {
-    let mut status = healthy();
+fn status_without_cluster(phase: Phase, detail: Option<&str>) -> ClusterStatus {
+    let mut status = healthy_status();
     status.nodes.clear();
     status.this_node.phase = phase;
     status.this_node.detail = detail.map(str::to_owned);
@@ -58,7 +60,7 @@ fn alone(phase: Phase, detail: Option<&str>) -> ClusterStatus {
 }
 
 #[test]
-fn a_healthy_cluster() {
+fn renders_healthy_cluster() {
     let expected = "\
 CLUSTER quorate (6f1c…)   QUORUM 2/2   LEADER core1@127.0.0.1
 NODE             ROLES      STATE        REVISION  LAG  CLIENTS  VERSION
@@ -66,13 +68,13 @@ core1@127.0.0.1  core       leader          16726    0        -  0.1.0
 core2@127.0.0.1  core       follower        16726    0        -  0.1.0
 rep1@127.0.0.1   replicant  catching up     15910  816       12  0.1.0
 ";
-    assert_eq!(render(&healthy(), PLAIN), expected);
-    assert_eq!(what_is_missing(&healthy()), None);
+    assert_eq!(render(&healthy_status(), PLAIN), expected);
+    assert_eq!(stale_warning(&healthy_status()), None);
 }
 
 #[test]
-fn without_a_quorum() {
-    let mut status = healthy();
+fn lost_quorum_is_marked_stale_with_a_warning() {
+    let mut status = healthy_status();
     status.stale = true;
     status.leader = None;
     status.quorum.alive = 1;
@@ -90,17 +92,17 @@ fn without_a_quorum() {
         "{text}"
     );
     assert_eq!(
-        what_is_missing(&status).unwrap(),
-        "no quorum answers, so this is what the node saw last: 1 of 2 cores answer, and 2 must; \
+        stale_warning(&status).unwrap(),
+        "no quorum, so this status may be stale: 1 of 2 cores responding, 2 required; \
          down: core1@127.0.0.1"
     );
 }
 
 #[test]
-fn outside_of_a_cluster() {
-    let idle = render(&alone(Phase::Idle, None), PLAIN);
+fn non_member_shows_its_phase_and_next_steps() {
+    let idle = render(&status_without_cluster(Phase::Idle, None), PLAIN);
     assert!(
-        idle.starts_with("core1@127.0.0.1 is in no cluster\n"),
+        idle.starts_with("core1@127.0.0.1 is not in a cluster\n"),
         "{idle}"
     );
     assert!(
@@ -108,16 +110,19 @@ fn outside_of_a_cluster() {
         "{idle}"
     );
 
-    let joining = render(&alone(Phase::Joining, Some("learner")), PLAIN);
+    let joining = render(
+        &status_without_cluster(Phase::Joining, Some("learner")),
+        PLAIN,
+    );
     assert_eq!(joining, "core1@127.0.0.1 is joining a cluster: learner\n");
 
-    let removed = render(&alone(Phase::Removed, None), PLAIN);
-    assert!(removed.contains("in no cluster any more"), "{removed}");
+    let removed = render(&status_without_cluster(Phase::Removed, None), PLAIN);
+    assert!(removed.contains("no longer in a cluster"), "{removed}");
 }
 
 #[test]
-fn colour_where_it_says_something() {
-    let painted = render(&healthy(), Palette { enabled: true });
+fn quorum_and_node_state_are_coloured() {
+    let painted = render(&healthy_status(), Palette { enabled: true });
     assert!(painted.contains("\u{1b}[32m2/2\u{1b}[0m"), "{painted:?}");
     assert!(
         painted.contains("\u{1b}[33mcatching up\u{1b}[0m"),

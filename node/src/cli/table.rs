@@ -1,4 +1,4 @@
-//! Tables for people.
+//! Renders aligned, optionally coloured text tables for CLI output.
 
 use super::palette::{Palette, Tone};
 use super::text::one_line;
@@ -9,6 +9,7 @@ pub(crate) enum Align {
     Right,
 }
 
+/// One line of sanitised text. An empty cell is shown as `-`.
 #[derive(Debug)]
 pub(crate) struct Cell {
     text: String,
@@ -17,10 +18,10 @@ pub(crate) struct Cell {
 
 impl Cell {
     pub(crate) fn new(text: impl AsRef<str>) -> Self {
-        Self::toned(text, Tone::Plain)
+        Self::with_tone(text, Tone::Plain)
     }
 
-    pub(super) fn toned(text: impl AsRef<str>, tone: Tone) -> Self {
+    pub(super) fn with_tone(text: impl AsRef<str>, tone: Tone) -> Self {
         let text = one_line(text.as_ref());
         Self {
             text: if text.is_empty() {
@@ -32,8 +33,8 @@ impl Cell {
         }
     }
 
-    /// `-` for none.
-    pub(crate) fn of(value: Option<impl ToString>) -> Self {
+    /// Creates a cell from an optional value; `None` is shown as `-`.
+    pub(crate) fn optional(value: Option<impl ToString>) -> Self {
         Self::new(value.map(|value| value.to_string()).unwrap_or_default())
     }
 
@@ -56,21 +57,26 @@ impl Table {
         }
     }
 
-    pub(crate) fn row(&mut self, cells: Vec<Cell>) {
-        assert_eq!(cells.len(), self.columns.len(), "one cell a column");
+    pub(crate) fn push_row(&mut self, cells: Vec<Cell>) {
+        assert_eq!(
+            cells.len(),
+            self.columns.len(),
+            "a row must have one cell per column"
+        );
         self.rows.push(cells);
     }
 
-    /// Two blanks between columns, and none at the ends of lines.
+    /// Renders the header and rows, with two spaces between columns and no trailing spaces.
     pub(super) fn render(&self, palette: Palette) -> String {
-        let heads = self.columns.iter();
-        let head = heads.map(|(name, _)| Cell::toned(name, Tone::Strong));
-        let head: Vec<_> = head.collect();
-        let all = || std::iter::once(&head).chain(&self.rows);
-        let width_of = |at: usize| all().map(|row| row[at].width()).max().unwrap_or(0);
-        let widths: Vec<_> = (0..self.columns.len()).map(width_of).collect();
+        let columns = self.columns.iter();
+        let header = columns.map(|(name, _)| Cell::with_tone(name, Tone::Strong));
+        let header: Vec<_> = header.collect();
+        let all_rows = || std::iter::once(&header).chain(&self.rows);
+        let column_width =
+            |column: usize| all_rows().map(|row| row[column].width()).max().unwrap_or(0);
+        let widths: Vec<_> = (0..self.columns.len()).map(column_width).collect();
         let mut text = String::new();
-        for row in all() {
+        for row in all_rows() {
             text.push_str(&self.render_row(row, &widths, palette));
             text.push('\n');
         }
@@ -79,11 +85,11 @@ impl Table {
 
     fn render_row(&self, row: &[Cell], widths: &[usize], palette: Palette) -> String {
         let mut line = String::new();
-        for (at, cell) in row.iter().enumerate() {
-            let padding = " ".repeat(widths[at] - cell.width());
+        for (column, cell) in row.iter().enumerate() {
+            let padding = " ".repeat(widths[column] - cell.width());
             let painted = palette.paint(cell.tone, &cell.text);
-            let is_last = at + 1 == row.len();
-            match self.columns[at].1 {
+            let is_last = column + 1 == row.len();
+            match self.columns[column].1 {
                 Align::Right => line.extend([padding.as_str(), &painted]),
                 Align::Left if is_last => line.push_str(&painted),
                 Align::Left => line.extend([painted.as_str(), &padding]),
@@ -101,16 +107,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn widths_come_from_the_widest() {
+    fn columns_fit_their_widest_cell() {
         let mut table = Table::new(&[
             ("NAME", Align::Left),
             ("N", Align::Right),
             ("END", Align::Left),
         ]);
-        table.row(vec![Cell::new("a"), Cell::of(Some(1234)), Cell::new("x")]);
-        table.row(vec![
+        table.push_row(vec![
+            Cell::new("a"),
+            Cell::optional(Some(1234)),
+            Cell::new("x"),
+        ]);
+        table.push_row(vec![
             Cell::new("é\nlong"),
-            Cell::of(None::<u64>),
+            Cell::optional(None::<u64>),
             Cell::new(""),
         ]);
         let plain = Palette { enabled: false };
@@ -119,9 +129,9 @@ mod tests {
     }
 
     #[test]
-    fn colour_does_not_move_columns() {
+    fn colour_does_not_affect_alignment() {
         let mut table = Table::new(&[("A", Align::Left), ("B", Align::Left)]);
-        table.row(vec![Cell::toned("x", Tone::Bad), Cell::new("y")]);
+        table.push_row(vec![Cell::with_tone("x", Tone::Bad), Cell::new("y")]);
         let painted = table.render(Palette { enabled: true });
         let mut plain = painted;
         while let Some(start) = plain.find('\u{1b}') {

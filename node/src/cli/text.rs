@@ -1,11 +1,11 @@
-//! Text from elsewhere, made safe to show.
+//! Sanitises untrusted text for display in a terminal.
 
-/// On one line, without the control characters that steer a terminal: names
-/// and messages come from other nodes.
+/// Replaces control characters with spaces and collapses whitespace. Names and messages come from
+/// other nodes and must not be able to inject terminal escape sequences.
 pub(super) fn one_line(text: &str) -> String {
     let clean: String = text
         .chars()
-        .map(|one| if one.is_control() { ' ' } else { one })
+        .map(|ch| if ch.is_control() { ' ' } else { ch })
         .collect();
     clean.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_and_line_ends_are_gone() {
+    fn removes_control_characters_and_newlines() {
         assert_eq!(one_line("a\n  b\r\n"), "a b");
         assert_eq!(one_line("\u{1b}[2Jcore1@h\u{7}"), "[2Jcore1@h");
     }

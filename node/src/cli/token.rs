@@ -1,4 +1,4 @@
-//! `quorate token`.
+//! `quorate token`: creates, lists and revokes the join tokens that admit nodes to the cluster.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{CreateTokenRequest, NewToken, TokenInfo, TokenRole, TokenState};
@@ -20,26 +20,26 @@ pub(super) async fn run(
                 role: role.into(),
                 ttl_s: ttl.seconds,
             };
-            show_new(&client.create_token(request).await?, json, output)
+            print_new_token(&client.create_token(request).await?, json, output)
         }
-        TokenCommand::List { json } => show_all(&client.list_tokens().await?, json, output),
+        TokenCommand::List { json } => print_tokens(&client.list_tokens().await?, json, output),
         TokenCommand::Revoke { id } => {
             client.revoke_token(&id).await?;
-            output.line(&format!("token {id} is revoked"))
+            output.line(&format!("revoked token {id}"))
         }
     }
 }
 
-/// The token alone is on stdout, so that `TOKEN=$(quorate token create ..)` works.
-fn show_new(token: &NewToken, json: bool, output: &Output) -> Result<(), Failure> {
+/// Prints only the token on stdout, so that `TOKEN=$(quorate token create ..)` works.
+fn print_new_token(token: &NewToken, json: bool, output: &Output) -> Result<(), Failure> {
     if json {
         return output.json(token);
     }
     output.line(&one_line(token.token.expose()))?;
     let (id, expires) = (&token.id, &token.expires);
-    let role = role(token.role);
+    let role = role_label(token.role);
     output.note(&format!(
-        "token {id} for a {role}, valid until {expires}; it is not shown again"
+        "{role} token {id} is valid until {expires}; it will not be shown again"
     ));
     if token.role == TokenRole::Core {
         output.hint("on the new core: quorate node join --core NAME@HOST --token TOKEN");
@@ -47,12 +47,12 @@ fn show_new(token: &NewToken, json: bool, output: &Output) -> Result<(), Failure
     Ok(())
 }
 
-fn show_all(tokens: &[TokenInfo], json: bool, output: &Output) -> Result<(), Failure> {
+fn print_tokens(tokens: &[TokenInfo], json: bool, output: &Output) -> Result<(), Failure> {
     if json {
         return output.json(&tokens);
     }
     if tokens.is_empty() {
-        return output.line("no tokens; `quorate token create --role core` makes one");
+        return output.line("no tokens; create one with `quorate token create --role core`");
     }
     output.text(&table(tokens).render(output.palette))
 }
@@ -67,28 +67,28 @@ fn table(tokens: &[TokenInfo]) -> Table {
         ("USED BY", Align::Left),
     ]);
     for token in tokens {
-        let (state, tone) = state(token.state);
-        table.row(vec![
+        let (state, tone) = state_label(token.state);
+        table.push_row(vec![
             Cell::new(&token.id),
-            Cell::new(role(token.role)),
-            Cell::toned(state, tone),
+            Cell::new(role_label(token.role)),
+            Cell::with_tone(state, tone),
             Cell::new(&token.expires),
             Cell::new(&token.created_by),
-            Cell::of(token.used_by.as_deref()),
+            Cell::optional(token.used_by.as_deref()),
         ]);
     }
     table
 }
 
-fn role(role: TokenRole) -> &'static str {
-    match role {
+fn role_label(token_role: TokenRole) -> &'static str {
+    match token_role {
         TokenRole::Core => "core",
         TokenRole::Replicant => "replicant",
     }
 }
 
-fn state(state: TokenState) -> (&'static str, Tone) {
-    match state {
+fn state_label(token_state: TokenState) -> (&'static str, Tone) {
+    match token_state {
         TokenState::Valid => ("valid", Tone::Good),
         TokenState::Used => ("used", Tone::Faint),
         TokenState::Expired => ("expired", Tone::Faint),
@@ -101,7 +101,7 @@ mod tests {
     use crate::cli::palette::Palette;
 
     #[test]
-    fn a_table_of_tokens() {
+    fn renders_tokens_as_table() {
         let token = |id: &str, role, state, used_by: Option<&str>| TokenInfo {
             id: id.to_owned(),
             role,

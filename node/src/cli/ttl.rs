@@ -1,11 +1,11 @@
-//! How long something lasts: `30m`, `24h`, `7d`.
+//! Parses the lifetime of a join token or ban from the command line, such as `30m`, `24h` or `7d`.
 
 use std::str::FromStr;
 
 use quorate_model::limits::{MAX_TOKEN_LIFETIME_MS, MIN_TOKEN_LIFETIME_MS};
 use thiserror::Error;
 
-const DAY_S: u64 = 24 * 60 * 60;
+const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ttl {
@@ -14,36 +14,36 @@ pub(super) struct Ttl {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(super) enum TtlError {
-    #[error("write a number and s, m, h or d, like 30m, 24h or 7d")]
-    Form,
-    #[error("it lasts for 1s at least, and for {}d at most", MAX_TOKEN_LIFETIME_MS / 1000 / DAY_S)]
-    Range,
+    #[error("expected a number followed by s, m, h or d, such as 30m, 24h or 7d")]
+    InvalidFormat,
+    #[error("must be between 1s and {}d", MAX_TOKEN_LIFETIME_MS / 1000 / SECONDS_PER_DAY)]
+    OutOfRange,
 }
 
 impl FromStr for Ttl {
     type Err = TtlError;
 
     fn from_str(text: &str) -> Result<Self, TtlError> {
-        let digits = text
-            .find(|one: char| !one.is_ascii_digit())
-            .filter(|digits| *digits > 0)
-            .ok_or(TtlError::Form)?;
-        let (number, unit) = text.split_at(digits);
+        let digit_count = text
+            .find(|ch: char| !ch.is_ascii_digit())
+            .filter(|digit_count| *digit_count > 0)
+            .ok_or(TtlError::InvalidFormat)?;
+        let (number, unit) = text.split_at(digit_count);
         let unit_s: u64 = match unit {
             "s" => 1,
             "m" => 60,
             "h" => 60 * 60,
-            "d" => DAY_S,
-            _ => return Err(TtlError::Form),
+            "d" => SECONDS_PER_DAY,
+            _ => return Err(TtlError::InvalidFormat),
         };
-        // Digits alone, so what fails is too long.
-        let number: u64 = number.parse().map_err(|_| TtlError::Range)?;
+        // `number` contains only digits, so parsing can fail only by overflow.
+        let number: u64 = number.parse().map_err(|_| TtlError::OutOfRange)?;
         let seconds = number.saturating_mul(unit_s);
         let range = MIN_TOKEN_LIFETIME_MS..=MAX_TOKEN_LIFETIME_MS;
         if range.contains(&seconds.saturating_mul(1000)) {
             Ok(Self { seconds })
         } else {
-            Err(TtlError::Range)
+            Err(TtlError::OutOfRange)
         }
     }
 }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times() {
+    fn parses_durations_and_rejects_invalid_ones() {
         for (text, seconds) in [
             ("90s", 90),
             ("30m", 1_800),
@@ -63,11 +63,15 @@ mod tests {
             assert_eq!(text.parse(), Ok(Ttl { seconds }), "{text}");
         }
         for bad in ["", "24", "h", "-1h", "1.5h", "1 h", "1w", "é"] {
-            assert_eq!(bad.parse::<Ttl>(), Err(TtlError::Form), "{bad:?}");
+            assert_eq!(bad.parse::<Ttl>(), Err(TtlError::InvalidFormat), "{bad:?}");
         }
         for bad in ["0h", "367d", "99999999999999999999s", "213503982334602d"] {
-            assert_eq!(bad.parse::<Ttl>(), Err(TtlError::Range), "{bad:?}");
+            assert_eq!(bad.parse::<Ttl>(), Err(TtlError::OutOfRange), "{bad:?}");
         }
-        assert!(TtlError::Range.to_string().contains("for 366d at most"));
+        assert!(
+            TtlError::OutOfRange
+                .to_string()
+                .contains("between 1s and 366d")
+        );
     }
 }

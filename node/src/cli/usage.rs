@@ -1,4 +1,5 @@
-//! What clap has to say, in the form of all our messages; and completions.
+//! Rewrites clap's parse errors as a one-line error with a hint, like all other CLI errors, and
+//! generates shell completions.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory};
@@ -9,13 +10,14 @@ use super::args::Cli;
 use super::text::one_line;
 use super::{Failure, Output};
 
-/// Below it two words have little in common (Jaro-Winkler).
-const SIMILAR: f64 = 0.85;
+/// Minimum Jaro-Winkler similarity for a command to be suggested.
+const MIN_SIMILARITY: f64 = 0.85;
 
-/// `words` is the command line after the program's name.
-pub(super) fn explain(
+/// Prints help or version output, or converts a parse error into a `Failure`. `args` is the command
+/// line without the program name.
+pub(super) fn handle_parse_error(
     error: &clap::Error,
-    words: &[String],
+    args: &[String],
     output: &Output,
 ) -> Result<(), Failure> {
     match error.kind() {
@@ -28,59 +30,59 @@ pub(super) fn explain(
             }
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            output.error_text(&error.render().to_string());
-            Err(Failure::Shown(Code::Usage))
+            output.write_stderr(&error.render().to_string());
+            Err(Failure::AlreadyReported(Code::Usage))
         }
         _ => {
-            let mut problem = Problem::new(Code::Usage, what_failed(error));
-            problem.hint = hint(error, words);
+            let mut problem = Problem::new(Code::Usage, error_summary(error));
+            problem.hint = hint(error, args);
             Err(problem.into())
         }
     }
 }
 
-/// The first paragraph, without its label: tips and usage follow.
-fn what_failed(error: &clap::Error) -> String {
+/// Extracts the first paragraph of clap's message, dropping its `error:` label, tips and usage.
+fn error_summary(error: &clap::Error) -> String {
     let text = error.render().to_string();
     let text = text.strip_prefix("error: ").unwrap_or(&text);
-    let first = text.split("\n\n").next().unwrap_or(text);
-    one_line(first)
+    let first_paragraph = text.split("\n\n").next().unwrap_or(text);
+    one_line(first_paragraph)
 }
 
-fn hint(error: &clap::Error, words: &[String]) -> Option<String> {
-    let suggestion = command_elsewhere(error, 1.0)
-        .or_else(|| nearest_command(error, words))
-        .or_else(|| suggestion(error))
-        .or_else(|| command_elsewhere(error, SIMILAR));
+fn hint(error: &clap::Error, args: &[String]) -> Option<String> {
+    let suggestion = misplaced_subcommand(error, 1.0)
+        .or_else(|| nearest_command(error, args))
+        .or_else(|| clap_suggestion(error))
+        .or_else(|| misplaced_subcommand(error, MIN_SIMILARITY));
     match (suggestion, error.kind()) {
         (Some(suggestion), _) => Some(format!("did you mean `{suggestion}`?")),
-        // The error says already what a value looks like.
+        // The error already describes the valid values.
         (None, ErrorKind::ValueValidation | ErrorKind::InvalidValue) => None,
         (None, _) => {
-            let command = command_of(error);
-            Some(format!("`{command} --help` tells what can be written"))
+            let command = failed_command(error);
+            Some(format!("see `{command} --help` for usage"))
         }
     }
 }
 
-fn suggestion(error: &clap::Error) -> Option<String> {
+fn clap_suggestion(error: &clap::Error) -> Option<String> {
     let kinds = [
         ContextKind::SuggestedSubcommand,
         ContextKind::SuggestedArg,
         ContextKind::SuggestedValue,
     ];
     kinds.into_iter().find_map(|kind| match error.get(kind)? {
-        ContextValue::String(one) => Some(one.clone()),
-        // From the least to the most similar.
-        ContextValue::Strings(some) => some.last().cloned(),
+        ContextValue::String(candidate) => Some(candidate.clone()),
+        // clap sorts its suggestions from least to most similar.
+        ContextValue::Strings(candidates) => candidates.last().cloned(),
         _ => None,
     })
 }
 
-/// `quorate clutser stauts` means `quorate cluster status`.
-fn nearest_command(error: &clap::Error, words: &[String]) -> Option<String> {
+/// Corrects typos in a two-word command: `quorate clutser stauts` gives `quorate cluster status`.
+fn nearest_command(error: &clap::Error, args: &[String]) -> Option<String> {
     error.get(ContextKind::InvalidSubcommand)?;
-    let [first, second, ..] = words else {
+    let [first, second, ..] = args else {
         return None;
     };
     let typed = format!("quorate {first} {second}");
@@ -88,56 +90,56 @@ fn nearest_command(error: &clap::Error, words: &[String]) -> Option<String> {
         let (path, typed) = (path.split(' '), typed.split(' '));
         let similarities = path
             .zip(typed)
-            .map(|(one, other)| strsim::jaro_winkler(one, other));
+            .map(|(word, typed_word)| strsim::jaro_winkler(word, typed_word));
         similarities.fold(1.0, f64::min)
     };
-    let of_two_words = commands()
+    let two_word_commands = command_paths()
         .into_iter()
         .filter(|path| path.split(' ').count() == 3);
-    let rated = of_two_words.map(|path| (similarity(&path), path));
-    nearest(rated, SIMILAR)
+    let scored = two_word_commands.map(|path| (similarity(&path), path));
+    best_match(scored, MIN_SIMILARITY)
 }
 
-/// `quorate status` means `quorate cluster status`.
-fn command_elsewhere(error: &clap::Error, least: f64) -> Option<String> {
+/// Finds a subcommand typed at the wrong level: `quorate status` gives `quorate cluster status`.
+fn misplaced_subcommand(error: &clap::Error, min_similarity: f64) -> Option<String> {
     let ContextValue::String(word) = error.get(ContextKind::InvalidSubcommand)? else {
         return None;
     };
-    let rated = commands().into_iter().map(|path| {
-        let last = path.rsplit(' ').next().unwrap_or(&path);
-        (strsim::jaro_winkler(word, last), path)
+    let scored = command_paths().into_iter().map(|path| {
+        let last_word = path.rsplit(' ').next().unwrap_or(&path);
+        (strsim::jaro_winkler(word, last_word), path)
     });
-    nearest(rated, least)
+    best_match(scored, min_similarity)
 }
 
-/// Of those that are as near, the shortest.
-fn nearest(rated: impl Iterator<Item = (f64, String)>, least: f64) -> Option<String> {
-    let words = |path: &str| path.split(' ').count();
-    rated
-        .filter(|(similarity, _)| *similarity >= least)
-        .max_by(|(one, path), (other, others)| {
-            let by_length = || words(others).cmp(&words(path));
-            one.total_cmp(other).then_with(by_length)
+/// Returns the command with the highest score, preferring fewer words on a tie.
+fn best_match(scored: impl Iterator<Item = (f64, String)>, min_similarity: f64) -> Option<String> {
+    let word_count = |path: &str| path.split(' ').count();
+    scored
+        .filter(|(similarity, _)| *similarity >= min_similarity)
+        .max_by(|(score, path), (other_score, other_path)| {
+            let by_length = || word_count(other_path).cmp(&word_count(path));
+            score.total_cmp(other_score).then_with(by_length)
         })
         .map(|(_, path)| path)
 }
 
-fn commands() -> Vec<String> {
-    let mut commands = Vec::new();
-    collect_commands(&Cli::command(), String::new(), &mut commands);
-    commands
+fn command_paths() -> Vec<String> {
+    let mut paths = Vec::new();
+    collect_commands(&Cli::command(), String::new(), &mut paths);
+    paths
 }
 
-fn collect_commands(command: &Command, before: String, found: &mut Vec<String>) {
-    let path = format!("{before}{}", command.get_name());
-    for inner in command.get_subcommands() {
-        collect_commands(inner, format!("{path} "), found);
+fn collect_commands(command: &Command, prefix: String, paths: &mut Vec<String>) {
+    let path = format!("{prefix}{}", command.get_name());
+    for subcommand in command.get_subcommands() {
+        collect_commands(subcommand, format!("{path} "), paths);
     }
-    found.push(path);
+    paths.push(path);
 }
 
-/// `quorate token create` out of `Usage: quorate token create --role <ROLE>`.
-fn command_of(error: &clap::Error) -> String {
+/// Extracts `quorate token create` from `Usage: quorate token create --role <ROLE>`.
+fn failed_command(error: &clap::Error) -> String {
     let usage = match error.get(ContextKind::Usage) {
         Some(ContextValue::StyledStr(usage)) => usage.to_string(),
         _ => String::new(),
@@ -145,7 +147,7 @@ fn command_of(error: &clap::Error) -> String {
     let words = usage
         .split_whitespace()
         .skip_while(|word| *word != "quorate");
-    let is_name = |word: &&str| word.starts_with(|one: char| one.is_ascii_lowercase());
+    let is_name = |word: &&str| word.starts_with(|ch: char| ch.is_ascii_lowercase());
     let path: Vec<_> = words.take_while(is_name).collect();
     if path.is_empty() {
         "quorate".to_owned()
@@ -166,14 +168,14 @@ mod tests {
 
     use super::*;
 
-    fn told(line: &str) -> (String, Option<String>) {
+    fn error_and_hint(line: &str) -> (String, Option<String>) {
         let error = Cli::try_parse_from(line.split(' ')).unwrap_err();
-        let words: Vec<String> = line.split(' ').skip(1).map(str::to_owned).collect();
-        (what_failed(&error), hint(&error, &words))
+        let args: Vec<String> = line.split(' ').skip(1).map(str::to_owned).collect();
+        (error_summary(&error), hint(&error, &args))
     }
 
     #[test]
-    fn each_mistake_is_told_on_one_line_and_with_a_hint() {
+    fn parse_errors_are_one_line_with_a_hint() {
         for (line, error, hint) in [
             (
                 "quorate clutser status",
@@ -218,7 +220,7 @@ mod tests {
             (
                 "quorate frobnicate",
                 "unrecognized subcommand 'frobnicate'",
-                Some("`quorate --help` tells what can be written"),
+                Some("see `quorate --help` for usage"),
             ),
             (
                 "quorate cluster status --jsn",
@@ -228,7 +230,7 @@ mod tests {
             (
                 "quorate token create",
                 "the following required arguments were not provided: --role <ROLE>",
-                Some("`quorate token create --help` tells what can be written"),
+                Some("see `quorate token create --help` for usage"),
             ),
             (
                 "quorate token create --role coer",
@@ -237,13 +239,13 @@ mod tests {
             ),
             (
                 "quorate token create --role core --ttl 5x",
-                "invalid value '5x' for '--ttl <TTL>': write a number and s, m, h or d, like 30m, \
-                 24h or 7d",
+                "invalid value '5x' for '--ttl <TTL>': expected a number followed by s, m, h or \
+                 d, such as 30m, 24h or 7d",
                 None,
             ),
         ] {
             assert_eq!(
-                told(line),
+                error_and_hint(line),
                 (error.to_owned(), hint.map(str::to_owned)),
                 "{line}"
             );

@@ -1,4 +1,5 @@
-//! `quorate cluster status --watch`.
+//! `quorate cluster status --watch`: polls the status until Ctrl-C. It redraws the screen on a
+//! terminal; otherwise, or with `--json`, it prints the status whenever it changes.
 
 use std::time::Duration;
 
@@ -8,51 +9,51 @@ use tokio::time::sleep;
 
 use super::interrupt::interrupted;
 use super::palette::Tone;
-use super::status::{render, what_is_missing};
+use super::status::{render, stale_warning};
 use super::text::one_line;
 use super::{Failure, Output};
 
-const PERIOD: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-const CLEAR: &str = "\u{1b}[2J";
-const HOME: &str = "\u{1b}[H";
+const CLEAR_SCREEN: &str = "\u{1b}[2J";
+const CURSOR_HOME: &str = "\u{1b}[H";
 const CLEAR_REST_OF_LINE: &str = "\u{1b}[K";
-const CLEAR_REST: &str = "\u{1b}[J";
+const CLEAR_REST_OF_SCREEN: &str = "\u{1b}[J";
 
 pub(super) async fn run(client: &AdminClient, json: bool, output: &Output) -> Result<(), Failure> {
     tokio::select! {
-        ended = show(client, json, output) => ended,
+        result = refresh_loop(client, json, output) => result,
         () = interrupted() => Ok(()),
     }
 }
 
-async fn show(client: &AdminClient, json: bool, output: &Output) -> Result<(), Failure> {
-    // Who starts to watch wants to know at once that nothing is there; who
-    // watches already wants to see the node come back.
+async fn refresh_loop(client: &AdminClient, json: bool, output: &Output) -> Result<(), Failure> {
+    // Fail at once if the first request fails. Later errors are only displayed, so that the user
+    // can watch the node come back.
     let mut latest = Ok(client.status().await?);
-    if output.is_terminal && !json {
-        output.text(CLEAR)?;
+    if output.stdout_is_terminal && !json {
+        output.text(CLEAR_SCREEN)?;
         loop {
-            output.text(&frame(&latest, output))?;
-            sleep(PERIOD).await;
+            output.text(&render_frame(&latest, output))?;
+            sleep(REFRESH_INTERVAL).await;
             latest = client.status().await;
         }
     }
-    let mut shown = None;
+    let mut last_printed = None;
     loop {
-        let now = latest.map_err(Problem::from);
-        if shown.as_ref() != Some(&now) {
-            let is_first = shown.is_none();
-            show_block(&now, json, is_first, output)?;
-            shown = Some(now);
+        let current = latest.map_err(Problem::from);
+        if last_printed.as_ref() != Some(&current) {
+            let is_first = last_printed.is_none();
+            print_update(&current, json, is_first, output)?;
+            last_printed = Some(current);
         }
-        sleep(PERIOD).await;
+        sleep(REFRESH_INTERVAL).await;
         latest = client.status().await;
     }
 }
 
-/// Drawn over the one before, which does not flicker.
-fn frame(latest: &Result<ClusterStatus, ClientError>, output: &Output) -> String {
+/// Renders a frame that overwrites the previous one in place, which avoids flicker.
+fn render_frame(latest: &Result<ClusterStatus, ClientError>, output: &Output) -> String {
     let palette = output.palette;
     let mut text = match latest {
         Ok(status) => render(status, palette),
@@ -62,15 +63,15 @@ fn frame(latest: &Result<ClusterStatus, ClientError>, output: &Output) -> String
             one_line(&error.to_string())
         ),
     };
-    if let Some(missing) = latest.as_ref().ok().and_then(what_is_missing) {
+    if let Some(warning) = latest.as_ref().ok().and_then(stale_warning) {
         let label = palette.paint(Tone::Warning, "warning:");
-        text.push_str(&format!("{label} {missing}\n"));
+        text.push_str(&format!("{label} {warning}\n"));
     }
     let text = text.replace('\n', &format!("{CLEAR_REST_OF_LINE}\n"));
-    format!("{HOME}{text}{CLEAR_REST}")
+    format!("{CURSOR_HOME}{text}{CLEAR_REST_OF_SCREEN}")
 }
 
-fn show_block(
+fn print_update(
     latest: &Result<ClusterStatus, Problem>,
     json: bool,
     is_first: bool,
@@ -86,11 +87,11 @@ fn show_block(
     if json {
         output.json(status)?;
     } else {
-        let gap = if is_first { "" } else { "\n" };
-        output.text(&format!("{gap}{}", render(status, output.palette)))?;
+        let separator = if is_first { "" } else { "\n" };
+        output.text(&format!("{separator}{}", render(status, output.palette)))?;
     }
-    if let Some(missing) = what_is_missing(status) {
-        output.warning(&missing);
+    if let Some(warning) = stale_warning(status) {
+        output.warning(&warning);
     }
     Ok(())
 }

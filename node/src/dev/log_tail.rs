@@ -1,38 +1,37 @@
-//! The log file of a node, read while it grows.
+//! Follows the log file of a `quorate dev` node, like `tail -f`.
 //!
-//! A node writes to the file itself: through a pipe of ours it would wait for
-//! us whenever our terminal does not want more.
+//! Nodes write to a file rather than a pipe, so that a stalled terminal cannot block them.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-/// At a time; what is more comes with the next read.
-const MAX_READ: u64 = 256 * 1024;
+/// Limit per call to `read`; the rest is left for the next call.
+const MAX_READ_BYTES: u64 = 256 * 1024;
 
 #[derive(Debug)]
 pub(super) struct LogTail {
     path: PathBuf,
     file: File,
-    /// A line whose end is not written yet.
-    unfinished: Vec<u8>,
-    /// The last lines of this start, oldest first.
-    last: Vec<String>,
+    /// Bytes read after the last newline.
+    partial_line: Vec<u8>,
+    /// The most recent lines, oldest first.
+    recent_lines: Vec<String>,
 }
 
-/// How many lines are kept for a node that dies.
-const KEPT: usize = 12;
+/// Number of recent lines kept, to be shown if the node dies.
+const MAX_RECENT_LINES: usize = 12;
 
 impl LogTail {
-    /// Only what is written from now on: the rest is of earlier starts.
+    /// Starts at the end of the file, skipping the output of earlier runs.
     pub(super) fn new(path: &Path) -> io::Result<Self> {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::End(0))?;
         Ok(Self {
             path: path.to_owned(),
             file,
-            unfinished: Vec::new(),
-            last: Vec::new(),
+            partial_line: Vec::new(),
+            recent_lines: Vec::new(),
         })
     }
 
@@ -40,31 +39,32 @@ impl LogTail {
         &self.path
     }
 
-    /// The lines that have come since the last call. They are also kept.
+    /// Returns the complete lines written since the last call, and adds them to the recent lines.
     pub(super) fn read(&mut self) -> io::Result<Vec<String>> {
         (&self.file)
-            .take(MAX_READ)
-            .read_to_end(&mut self.unfinished)?;
-        let Some(end) = self.unfinished.iter().rposition(|byte| *byte == b'\n') else {
+            .take(MAX_READ_BYTES)
+            .read_to_end(&mut self.partial_line)?;
+        let Some(last_newline) = self.partial_line.iter().rposition(|byte| *byte == b'\n') else {
             return Ok(Vec::new());
         };
-        let rest = self.unfinished.split_off(end + 1);
-        let whole = std::mem::replace(&mut self.unfinished, rest);
-        let text = String::from_utf8_lossy(&whole);
+        let rest = self.partial_line.split_off(last_newline + 1);
+        let complete_lines = std::mem::replace(&mut self.partial_line, rest);
+        let text = String::from_utf8_lossy(&complete_lines);
         let lines: Vec<String> = text.lines().map(str::to_owned).collect();
-        self.last.extend(lines.iter().cloned());
-        let surplus = self.last.len().saturating_sub(KEPT);
-        self.last.drain(..surplus);
+        self.recent_lines.extend(lines.iter().cloned());
+        let excess = self.recent_lines.len().saturating_sub(MAX_RECENT_LINES);
+        self.recent_lines.drain(..excess);
         Ok(lines)
     }
 
     pub(super) fn last_lines(&self) -> &[String] {
-        &self.last
+        &self.recent_lines
     }
 }
 
-/// A line that somebody should see: `2030-01-01T00:00:00Z  WARN target: what`.
-pub(super) fn is_alarming(line: &str) -> bool {
+/// Returns whether `line` is a warning, error or panic. Log lines look like `2030-01-01T00:00:00Z
+/// WARN target: message`.
+pub(super) fn is_warning_or_error(line: &str) -> bool {
     let level = line.split_whitespace().nth(1);
     matches!(level, Some("WARN" | "ERROR")) || line.contains("panicked at")
 }
@@ -76,9 +76,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_come_once_and_whole() {
+    fn returns_each_complete_line_once() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
-        writeln!(file, "of an earlier start").unwrap();
+        writeln!(file, "from an earlier run").unwrap();
         let mut tail = LogTail::new(file.path()).unwrap();
         assert_eq!(tail.read().unwrap(), Vec::<String>::new());
         write!(file, "one\ntw").unwrap();
@@ -87,24 +87,24 @@ mod tests {
         write!(file, "o\nthree\n").unwrap();
         assert_eq!(tail.read().unwrap(), ["two", "three"]);
         assert_eq!(tail.last_lines(), ["one", "two", "three"]);
-        for number in 0..KEPT {
+        for number in 0..MAX_RECENT_LINES {
             writeln!(file, "{number}").unwrap();
         }
         tail.read().unwrap();
-        assert_eq!(tail.last_lines().len(), KEPT);
+        assert_eq!(tail.last_lines().len(), MAX_RECENT_LINES);
         assert_eq!(tail.last_lines()[0], "0");
     }
 
     #[test]
-    fn what_is_alarming() {
-        for (line, alarms) in [
+    fn detects_warnings_errors_and_panics() {
+        for (line, expected) in [
             ("2030-01-01T00:00:00.000000Z  WARN quorate_core: x", true),
             ("2030-01-01T00:00:00.000000Z ERROR quorate_core: x", true),
             ("2030-01-01T00:00:00.000000Z  INFO quorate: WARN", false),
             ("thread 'main' panicked at core.rs:1:1:", true),
             ("", false),
         ] {
-            assert_eq!(is_alarming(line), alarms, "{line}");
+            assert_eq!(is_warning_or_error(line), expected, "{line}");
         }
     }
 }

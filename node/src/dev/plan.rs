@@ -1,4 +1,7 @@
-//! Which nodes there are, and where: decided once, and kept with their data.
+//! The names and ports of a `quorate dev` cluster's nodes.
+//!
+//! They are chosen once and saved in the cluster directory, so that restarted nodes keep their
+//! addresses. A saved cluster can grow but not shrink.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -9,15 +12,15 @@ use quorate_admin::api::{Code, Problem};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::ports::{FirstPorts, FreePorts, free_tcp, free_udp};
+use super::ports::{PortAllocator, PreferredPorts, probe_tcp, probe_udp};
 
-/// In the directory of the cluster.
-const FILE: &str = "dev.json";
+/// Name of the saved plan in the cluster directory.
+const PLAN_FILE: &str = "dev.json";
 const HOST: &str = "127.0.0.1";
 const DEFAULT_CORES: u16 = 3;
 const DEFAULT_REPLICANTS: u16 = 2;
-/// Behind the ports of as many cores as there may be.
-const FIRST_REPLICANT: u16 = 16;
+/// Port offset of the first replicant, which leaves room for the maximum number of cores.
+const REPLICANT_PORT_OFFSET: u16 = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -25,80 +28,83 @@ pub(super) struct Plan {
     pub(super) cores: Vec<PlannedNode>,
     #[serde(default)]
     pub(super) replicants: Vec<PlannedNode>,
-    /// What all of them are told this time.
+    /// `--set` overrides that are passed to every node in this run.
     #[serde(skip)]
-    pub(super) sets: Vec<String>,
+    pub(super) overrides: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PlannedNode {
-    /// The first part of the node's name, and the name of its data directory.
+    /// The part of the node name before `@`, and the name of its data directory.
     pub(super) name: String,
-    /// UDP.
+    /// UDP port for traffic between nodes.
     pub(super) transport_port: u16,
-    /// TCP.
+    /// TCP port of the admin API.
     pub(super) admin_port: u16,
-    /// TCP; of replicants, which serve clients.
+    /// TCP port for MQTT clients. Only replicants have one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) mqtt_port: Option<u16>,
 }
 
 #[derive(Debug, Error)]
 pub(super) enum PlanError {
-    #[error("the cluster in {} has {held} {what}, and {wanted} are too few to bring it back", dir.display())]
-    Fewer {
+    #[error("the cluster in {} has {existing} {role} and cannot shrink to {requested}", dir.display())]
+    TooFewNodes {
         dir: PathBuf,
-        what: &'static str,
-        held: usize,
-        wanted: u16,
+        /// `cores` or `replicants`, which is also the name of the flag.
+        role: &'static str,
+        existing: usize,
+        requested: u16,
     },
-    #[error("{} is not what `quorate dev` wrote: {reason}", file.display())]
-    Unreadable { file: PathBuf, reason: String },
+    #[error("{} is not a valid `quorate dev` file: {reason}", file.display())]
+    InvalidFile { file: PathBuf, reason: String },
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{node} cannot have {address} again: {source}")]
-    Taken {
+    #[error("{node} cannot reuse its address {address}: {source}")]
+    PortInUse {
         node: String,
         address: String,
         source: io::Error,
     },
     #[error("no free port: {0}")]
-    NoPort(io::Error),
+    NoFreePort(io::Error),
 }
 
 impl Plan {
-    /// The nodes that `dir` holds and as many more as are wanted. The first replicant
-    /// listens for clients at `port`, the others at those after it.
-    pub(super) fn make(
+    /// Loads the plan saved in `dir`, if any, and adds nodes up to the requested counts. Replicants
+    /// prefer consecutive MQTT ports starting at `first_mqtt_port`.
+    pub(super) fn load_or_create(
         dir: &Path,
         cores: Option<u16>,
         replicants: Option<u16>,
-        port: u16,
+        first_mqtt_port: u16,
     ) -> Result<Self, PlanError> {
-        let mut plan = Self::stored(dir)?;
+        let mut plan = Self::load(dir)?;
         let is_new = plan.cores.is_empty();
-        let missing = |held: usize, wanted: Option<u16>, default: u16, what| {
-            let kept = if is_new { default } else { held as u16 };
-            let wanted = wanted.unwrap_or(kept);
-            if usize::from(wanted) < held {
+        let indices_to_add = |existing: usize, requested: Option<u16>, default: u16, role| {
+            let implied = if is_new { default } else { existing as u16 };
+            let requested = requested.unwrap_or(implied);
+            if usize::from(requested) < existing {
                 let dir = dir.to_owned();
-                return Err(PlanError::Fewer {
+                return Err(PlanError::TooFewNodes {
                     dir,
-                    what,
-                    held,
-                    wanted,
+                    role,
+                    existing,
+                    requested,
                 });
             }
-            Ok(held as u16..wanted)
+            Ok(existing as u16..requested)
         };
-        let cores = missing(plan.cores.len(), cores, DEFAULT_CORES, "cores")?;
-        let held = plan.replicants.len();
-        let replicants = missing(held, replicants, DEFAULT_REPLICANTS, "replicants")?;
-        let mut ports = FreePorts::new(plan.ports());
+        let cores = indices_to_add(plan.cores.len(), cores, DEFAULT_CORES, "cores")?;
+        let existing = plan.replicants.len();
+        let replicants = indices_to_add(existing, replicants, DEFAULT_REPLICANTS, "replicants")?;
+        let mut ports = PortAllocator::new(plan.ports());
         for index in cores {
-            let first = FirstPorts::of(index);
-            let (transport_port, admin_port) = ports.pair(first).map_err(PlanError::NoPort)?;
+            let preferred = PreferredPorts::for_index(index);
+            let (transport_port, admin_port) = ports
+                .allocate_pair(preferred)
+                .map_err(PlanError::NoFreePort)?;
             plan.cores.push(PlannedNode {
                 name: format!("core{}", index + 1),
                 transport_port,
@@ -107,14 +113,16 @@ impl Plan {
             });
         }
         for index in replicants {
-            let first = FirstPorts::of(FIRST_REPLICANT + index);
-            let (transport_port, admin_port) = ports.pair(first).map_err(PlanError::NoPort)?;
-            let mqtt_port = ports.tcp(port.saturating_add(index));
+            let preferred = PreferredPorts::for_index(REPLICANT_PORT_OFFSET + index);
+            let (transport_port, admin_port) = ports
+                .allocate_pair(preferred)
+                .map_err(PlanError::NoFreePort)?;
+            let mqtt_port = ports.allocate_tcp(first_mqtt_port.saturating_add(index));
             plan.replicants.push(PlannedNode {
                 name: format!("rep{}", index + 1),
                 transport_port,
                 admin_port,
-                mqtt_port: Some(mqtt_port.map_err(PlanError::NoPort)?),
+                mqtt_port: Some(mqtt_port.map_err(PlanError::NoFreePort)?),
             });
         }
         Ok(plan)
@@ -124,18 +132,23 @@ impl Plan {
         self.cores.iter().chain(&self.replicants)
     }
 
-    /// What a node would say to a port that is taken names its configuration, and
-    /// nobody has written one here.
+    /// Checks that all planned ports are free. A node's own error would refer to configuration keys
+    /// that the user of `quorate dev` never set.
     pub(super) fn check_ports(&self) -> Result<(), PlanError> {
         for node in self.nodes() {
-            let mqtt = node.mqtt_port.map(|port| (node.mqtt(), free_tcp(port)));
-            let others = [
-                (Some(node.transport()), free_udp(node.transport_port)),
-                (Some(node.admin()), free_tcp(node.admin_port)),
+            let mqtt = node
+                .mqtt_port
+                .map(|port| (node.mqtt_address(), probe_tcp(port)));
+            let common = [
+                (
+                    Some(node.transport_address()),
+                    probe_udp(node.transport_port),
+                ),
+                (Some(node.admin_address()), probe_tcp(node.admin_port)),
             ];
-            for (address, free) in others.into_iter().chain(mqtt) {
+            for (address, bind_result) in common.into_iter().chain(mqtt) {
                 let address = address.unwrap_or_default();
-                free.map_err(|source| PlanError::Taken {
+                bind_result.map_err(|source| PlanError::PortInUse {
                     node: node.node_name(),
                     address,
                     source,
@@ -153,42 +166,42 @@ impl Plan {
         ports.flatten().flatten().collect()
     }
 
-    fn stored(dir: &Path) -> Result<Self, PlanError> {
-        let file = dir.join(FILE);
+    fn load(dir: &Path) -> Result<Self, PlanError> {
+        let file = dir.join(PLAN_FILE);
         let text = match fs::read(&file) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Ok(Self {
                     cores: Vec::new(),
                     replicants: Vec::new(),
-                    sets: Vec::new(),
+                    overrides: Vec::new(),
                 });
             }
             Err(source) => return Err(PlanError::Io { path: file, source }),
         };
-        serde_json::from_slice(&text).map_err(|error| PlanError::Unreadable {
+        serde_json::from_slice(&text).map_err(|error| PlanError::InvalidFile {
             file,
             reason: error.to_string(),
         })
     }
 
-    /// Before the first node starts: data without their ports would come back
-    /// where nobody looks for them.
-    pub(super) fn store(&self, dir: &Path) -> Result<(), PlanError> {
-        let file = dir.join(FILE);
-        let io = |path: &Path| {
+    /// Saves the plan. Must be called before any node starts: without their saved ports, nodes
+    /// would restart at addresses that their peers do not know.
+    pub(super) fn save(&self, dir: &Path) -> Result<(), PlanError> {
+        let file = dir.join(PLAN_FILE);
+        let io_error = |path: &Path| {
             let path = path.to_owned();
             move |source| PlanError::Io { path, source }
         };
         let mut text = serde_json::to_string_pretty(self).map_err(|error| {
             let source = io::Error::other(error);
-            io(&file)(source)
+            io_error(&file)(source)
         })?;
         text.push('\n');
-        // Whole or not at all, also when the power fails between.
-        let newborn = dir.join(format!(".{FILE}"));
-        fs::write(&newborn, text).map_err(io(&newborn))?;
-        fs::rename(&newborn, &file).map_err(io(&file))
+        // Write to a temporary file and rename it, so that the plan is replaced atomically.
+        let temp_file = dir.join(format!(".{PLAN_FILE}"));
+        fs::write(&temp_file, text).map_err(io_error(&temp_file))?;
+        fs::rename(&temp_file, &file).map_err(io_error(&file))
     }
 }
 
@@ -197,22 +210,20 @@ impl PlannedNode {
         format!("{}@{HOST}", self.name)
     }
 
-    /// UDP.
-    pub(super) fn transport(&self) -> String {
+    pub(super) fn transport_address(&self) -> String {
         format!("{HOST}:{}", self.transport_port)
     }
 
-    /// TCP.
-    pub(super) fn admin(&self) -> String {
+    pub(super) fn admin_address(&self) -> String {
         format!("{HOST}:{}", self.admin_port)
     }
 
-    /// Where clients connect; none for a core.
-    pub(super) fn mqtt(&self) -> Option<String> {
+    /// Returns the MQTT listener's address, or `None` for a core.
+    pub(super) fn mqtt_address(&self) -> Option<String> {
         self.mqtt_port.map(|port| format!("{HOST}:{port}"))
     }
 
-    /// As `node join --core` takes it.
+    /// Returns `NAME@HOST:PORT`, as accepted by `node join --core`.
     pub(super) fn core_address(&self) -> String {
         format!("{}:{}", self.node_name(), self.transport_port)
     }
@@ -220,19 +231,19 @@ impl PlannedNode {
 
 impl From<PlanError> for Problem {
     fn from(error: PlanError) -> Self {
-        let text = error.to_string();
+        let message = error.to_string();
         match error {
-            PlanError::Fewer { what, held, .. } => Self::new(Code::Usage, text)
-                .with_hint(format!("write --{what} {held} or more, or leave it out")),
-            PlanError::Unreadable { .. } => {
-                Self::new(Code::Configuration, text).with_hint("use another --dir")
+            PlanError::TooFewNodes { role, existing, .. } => Self::new(Code::Usage, message)
+                .with_hint(format!("use --{role} {existing} or more, or omit the flag")),
+            PlanError::InvalidFile { .. } => {
+                Self::new(Code::Configuration, message).with_hint("use a different --dir")
             }
-            PlanError::Io { .. } => {
-                Self::new(Code::Configuration, text).with_hint("use a --dir that you can write to")
-            }
-            PlanError::Taken { .. } => Self::new(Code::Unavailable, text)
-                .with_hint("stop who has it, or start a new cluster in another --dir"),
-            PlanError::NoPort(_) => Self::new(Code::Unavailable, text),
+            PlanError::Io { .. } => Self::new(Code::Configuration, message)
+                .with_hint("use a --dir that you can write to"),
+            PlanError::PortInUse { .. } => Self::new(Code::Unavailable, message).with_hint(
+                "stop the process that uses it, or start a new cluster in a different --dir",
+            ),
+            PlanError::NoFreePort(_) => Self::new(Code::Unavailable, message),
         }
     }
 }
@@ -241,14 +252,14 @@ impl From<PlanError> for Problem {
 mod tests {
     use super::*;
 
-    fn make(dir: &Path, cores: Option<u16>) -> Result<Plan, PlanError> {
-        Plan::make(dir, cores, None, 1883)
+    fn plan_with_cores(dir: &Path, cores: Option<u16>) -> Result<Plan, PlanError> {
+        Plan::load_or_create(dir, cores, None, 1883)
     }
 
     #[test]
-    fn a_kept_cluster_comes_back_and_grows_but_does_not_shrink() {
+    fn saved_plan_is_reused_and_can_grow_but_not_shrink() {
         let dir = tempfile::tempdir().unwrap();
-        let first = make(dir.path(), None).unwrap();
+        let first = plan_with_cores(dir.path(), None).unwrap();
         let names: Vec<_> = first.cores.iter().map(PlannedNode::node_name).collect();
         assert_eq!(
             names,
@@ -261,25 +272,25 @@ mod tests {
             .collect();
         assert_eq!(names, ["rep1@127.0.0.1", "rep2@127.0.0.1"]);
         assert_eq!(first.ports().len(), 12);
-        first.store(dir.path()).unwrap();
+        first.save(dir.path()).unwrap();
 
-        assert_eq!(make(dir.path(), None).unwrap(), first);
-        assert_eq!(make(dir.path(), Some(3)).unwrap(), first);
-        let more = make(dir.path(), Some(5)).unwrap();
-        assert_eq!(more.cores[..3], first.cores);
-        assert_eq!((more.cores.len(), more.ports().len()), (5, 16));
+        assert_eq!(plan_with_cores(dir.path(), None).unwrap(), first);
+        assert_eq!(plan_with_cores(dir.path(), Some(3)).unwrap(), first);
+        let grown = plan_with_cores(dir.path(), Some(5)).unwrap();
+        assert_eq!(grown.cores[..3], first.cores);
+        assert_eq!((grown.cores.len(), grown.ports().len()), (5, 16));
 
-        let fewer = Problem::from(make(dir.path(), Some(1)).unwrap_err());
-        assert_eq!(fewer.code, Code::Usage);
-        assert!(fewer.error.contains("has 3 cores"), "{fewer}");
-        assert!(fewer.hint.unwrap().contains("--cores 3"));
+        let shrink_error = Problem::from(plan_with_cores(dir.path(), Some(1)).unwrap_err());
+        assert_eq!(shrink_error.code, Code::Usage);
+        assert!(shrink_error.error.contains("has 3 cores"), "{shrink_error}");
+        assert!(shrink_error.hint.unwrap().contains("--cores 3"));
     }
 
     #[test]
-    fn a_file_of_somebody_else_is_left_alone() {
+    fn unrecognised_plan_file_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(FILE), "{\"plan\": 9}").unwrap();
-        let error = Problem::from(make(dir.path(), None).unwrap_err());
+        fs::write(dir.path().join(PLAN_FILE), "{\"plan\": 9}").unwrap();
+        let error = Problem::from(plan_with_cores(dir.path(), None).unwrap_err());
         assert!(error.error.contains("dev.json"), "{error}");
     }
 }

@@ -1,73 +1,75 @@
-//! Ports that are free on this machine.
+//! Allocates free loopback ports for the nodes of `quorate dev`.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
-const TRANSPORT: u16 = 4370;
-const ADMIN: u16 = 18083;
+const BASE_TRANSPORT_PORT: u16 = 4370;
+const BASE_ADMIN_PORT: u16 = 18083;
 
-/// Where a node is looked for: the same ports each time, so that what was
-/// typed yesterday works today.
+/// The ports to try first for a node. They depend only on its index, so that the same commands work
+/// from one run to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct FirstPorts {
+pub(super) struct PreferredPorts {
     pub(super) transport: u16,
     pub(super) admin: u16,
 }
 
-impl FirstPorts {
-    pub(super) fn of(index: u16) -> Self {
+impl PreferredPorts {
+    pub(super) fn for_index(index: u16) -> Self {
         Self {
-            transport: TRANSPORT + index,
-            admin: ADMIN + index,
+            transport: BASE_TRANSPORT_PORT + index,
+            admin: BASE_ADMIN_PORT + index,
         }
     }
 }
 
-pub(super) struct FreePorts {
-    /// Not bound yet, but another node's.
-    given: BTreeSet<u16>,
+pub(super) struct PortAllocator {
+    /// Ports already assigned to a node, which may not have bound them yet.
+    assigned: BTreeSet<u16>,
 }
 
-impl FreePorts {
-    pub(super) fn new(given: BTreeSet<u16>) -> Self {
-        Self { given }
+impl PortAllocator {
+    pub(super) fn new(assigned: BTreeSet<u16>) -> Self {
+        Self { assigned }
     }
 
-    /// Transport and admin port of one node: the preferred ones, or whichever
-    /// the system has. Another process can still be faster than the node; then
-    /// the node says so.
-    pub(super) fn pair(&mut self, preferred: FirstPorts) -> io::Result<(u16, u16)> {
-        let transport = self.find(preferred.transport, free_udp)?;
-        let admin = self.find(preferred.admin, free_tcp)?;
+    /// Allocates a transport port and an admin port, falling back to ephemeral ports if the
+    /// preferred ones are taken. Another process can still take a port before the node binds it;
+    /// the node then fails to start.
+    pub(super) fn allocate_pair(&mut self, preferred: PreferredPorts) -> io::Result<(u16, u16)> {
+        let transport = self.allocate(preferred.transport, probe_udp)?;
+        let admin = self.allocate(preferred.admin, probe_tcp)?;
         Ok((transport, admin))
     }
 
-    pub(super) fn tcp(&mut self, preferred: u16) -> io::Result<u16> {
-        self.find(preferred, free_tcp)
+    pub(super) fn allocate_tcp(&mut self, preferred: u16) -> io::Result<u16> {
+        self.allocate(preferred, probe_tcp)
     }
 
-    fn find(&mut self, preferred: u16, free: fn(u16) -> io::Result<u16>) -> io::Result<u16> {
-        let any = std::iter::repeat_with(|| free(0)).take(100);
-        let mut found = std::iter::once(free(preferred)).chain(any);
-        let mut last = None;
-        let port = found.find_map(|port| match port {
-            Ok(port) => self.given.insert(port).then_some(port),
+    fn allocate(&mut self, preferred: u16, probe: fn(u16) -> io::Result<u16>) -> io::Result<u16> {
+        let ephemeral = std::iter::repeat_with(|| probe(0)).take(100);
+        let mut candidates = std::iter::once(probe(preferred)).chain(ephemeral);
+        let mut last_error = None;
+        let port = candidates.find_map(|port| match port {
+            Ok(port) => self.assigned.insert(port).then_some(port),
             Err(error) => {
-                last = Some(error);
+                last_error = Some(error);
                 None
             }
         });
-        port.ok_or_else(|| last.unwrap_or_else(|| io::ErrorKind::AddrInUse.into()))
+        port.ok_or_else(|| last_error.unwrap_or_else(|| io::ErrorKind::AddrInUse.into()))
     }
 }
 
-pub(super) fn free_udp(port: u16) -> io::Result<u16> {
+/// Briefly binds UDP `port` (0 for any) to check that it is free, and returns the bound port.
+pub(super) fn probe_udp(port: u16) -> io::Result<u16> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
     Ok(socket.local_addr()?.port())
 }
 
-pub(super) fn free_tcp(port: u16) -> io::Result<u16> {
+/// Like `probe_udp`, for TCP.
+pub(super) fn probe_tcp(port: u16) -> io::Result<u16> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
     Ok(listener.local_addr()?.port())
 }
@@ -77,19 +79,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_busy_or_given_is_passed_over() {
+    fn skips_bound_and_assigned_ports() {
         let udp = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let busy = FirstPorts {
+        let busy = PreferredPorts {
             transport: udp.local_addr().unwrap().port(),
             admin: tcp.local_addr().unwrap().port(),
         };
-        let mut ports = FreePorts::new(BTreeSet::new());
-        let (transport, admin) = ports.pair(busy).unwrap();
+        let mut ports = PortAllocator::new(BTreeSet::new());
+        let (transport, admin) = ports.allocate_pair(busy).unwrap();
         assert_ne!(transport, busy.transport);
         assert_ne!(admin, busy.admin);
-        let given = FirstPorts { transport, admin };
-        let (other_transport, other_admin) = ports.pair(given).unwrap();
+        let assigned = PreferredPorts { transport, admin };
+        let (other_transport, other_admin) = ports.allocate_pair(assigned).unwrap();
         let all = BTreeSet::from([transport, admin, other_transport, other_admin]);
         assert_eq!(all.len(), 4);
     }

@@ -1,4 +1,4 @@
-//! One node: a child process, its data directory and its log.
+//! Spawns and supervises one node of `quorate dev` as a `quorate node start` child process.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -14,15 +14,15 @@ use tokio::process::{Child, Command};
 
 use super::log_tail::LogTail;
 use super::plan::{Plan, PlannedNode};
-use crate::cli::{Failure, SOCKET};
+use crate::cli::{ADMIN_SOCKET_FILE, Failure};
 
-/// In the data directory of a node.
+/// Name of the log file in a node's data directory.
 const LOG_FILE: &str = "node.log";
-/// In the directory of the cluster: what all its nodes know.
+/// Name of the file in the cluster directory that holds the nodes' shared secret.
 pub(super) const COOKIE_FILE: &str = "cookie";
-/// The rest of what is set around us belongs to other nodes: a name, an
-/// address or a data directory could not be that of all.
-const PASSED_ON: &str = "QUORATE_LOG__LEVEL";
+/// The only `QUORATE_` variable that nodes inherit. Others, such as a name, address or data
+/// directory, cannot apply to all nodes.
+const INHERITED_ENV_VAR: &str = "QUORATE_LOG__LEVEL";
 
 #[derive(Debug)]
 pub(super) struct NodeProcess {
@@ -31,107 +31,121 @@ pub(super) struct NodeProcess {
     pub(super) pid: u32,
     pub(super) log: LogTail,
     pub(super) client: AdminClient,
-    /// It holds our end of the node's stdin, too.
+    /// Also holds the write end of the node's stdin, so the node stops if this process dies.
     child: Child,
-    ended: Option<ExitStatus>,
+    exit_status: Option<ExitStatus>,
 }
 
 impl NodeProcess {
-    /// `home` is the directory of the whole cluster.
-    pub(super) fn start(node: &PlannedNode, plan: &Plan, home: &Path) -> Result<Self, Failure> {
-        let dir = home.join(&node.name);
-        let spawned = spawn(node, plan, home, &dir);
-        let (child, log) = spawned.map_err(|error| cannot_start(node, &error.to_string()))?;
+    /// Starts `node` with its data directory inside `cluster_dir`.
+    pub(super) fn start(
+        node: &PlannedNode,
+        plan: &Plan,
+        cluster_dir: &Path,
+    ) -> Result<Self, Failure> {
+        let dir = cluster_dir.join(&node.name);
+        let spawned = spawn(node, plan, cluster_dir, &dir);
+        let (child, log) = spawned.map_err(|error| spawn_failure(node, &error.to_string()))?;
         let pid = child
             .id()
-            .ok_or_else(|| cannot_start(node, "it has no process id"))?;
+            .ok_or_else(|| spawn_failure(node, "it has no process ID"))?;
         Ok(Self {
             plan: node.clone(),
-            client: AdminClient::unix(dir.join(SOCKET)),
+            client: AdminClient::unix(dir.join(ADMIN_SOCKET_FILE)),
             dir,
             pid,
             log,
             child,
-            ended: None,
+            exit_status: None,
         })
     }
 
-    pub(super) fn has_ended(&self) -> bool {
-        self.ended.is_some()
+    pub(super) fn has_exited(&self) -> bool {
+        self.exit_status.is_some()
     }
 
-    /// Its exit status, at the first call after its end.
-    pub(super) fn ends_now(&mut self) -> io::Result<Option<ExitStatus>> {
-        if self.has_ended() {
+    /// Returns the exit status exactly once, on the first call after the process has exited.
+    pub(super) fn poll_exit(&mut self) -> io::Result<Option<ExitStatus>> {
+        if self.has_exited() {
             return Ok(None);
         }
-        self.ended = self.child.try_wait()?;
-        Ok(self.ended)
+        self.exit_status = self.child.try_wait()?;
+        Ok(self.exit_status)
     }
 
-    /// Asks it to stop. Its id is its own for as long as nobody has waited
-    /// for it.
+    /// Sends SIGTERM. The PID cannot have been reused, because `Child::id` returns it only until
+    /// the process is reaped.
     pub(super) fn terminate(&self) {
         if let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(id as i32)) {
-            // It may have ended in this moment.
+            // The process may have just exited.
             let _ = kill_process(pid, Signal::TERM);
         }
     }
 
     pub(super) fn kill(&mut self) {
-        // It may have ended in this moment.
+        // The process may have just exited.
         let _ = self.child.start_kill();
     }
 
     pub(super) async fn wait(&mut self) {
-        if !self.has_ended() {
-            self.ended = self.child.wait().await.ok();
+        if !self.has_exited() {
+            self.exit_status = self.child.wait().await.ok();
         }
     }
 }
 
-fn spawn(node: &PlannedNode, plan: &Plan, home: &Path, dir: &Path) -> io::Result<(Child, LogTail)> {
+fn spawn(
+    node: &PlannedNode,
+    plan: &Plan,
+    cluster_dir: &Path,
+    dir: &Path,
+) -> io::Result<(Child, LogTail)> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let log_path = dir.join(LOG_FILE);
     let log_file = open_log(&log_path)?;
     let log = LogTail::new(&log_path)?;
     let mut command = Command::new(std::env::current_exe()?);
     for (name, _) in std::env::vars_os() {
-        let is_ours = name.to_string_lossy().starts_with("QUORATE_");
-        if is_ours && name != PASSED_ON {
+        let is_quorate_var = name.to_string_lossy().starts_with("QUORATE_");
+        if is_quorate_var && name != INHERITED_ENV_VAR {
             command.env_remove(&name);
         }
     }
     command.args(["node", "start", "--until-stdin-closes", "--dir"]);
     command.arg(dir);
-    for set in &plan.sets {
-        command.arg("--set").arg(set);
+    for setting in &plan.overrides {
+        command.arg("--set").arg(setting);
     }
-    for (key, value) in settings(node, plan, home) {
+    for (key, value) in node_settings(node, plan, cluster_dir) {
         command.arg("--set").arg(format!("{key}={value}"));
     }
     let child = command
         .stdin(Stdio::piped())
         .stdout(log_file.try_clone()?)
         .stderr(log_file)
-        // Ctrl-C is for us; the nodes are told by us, after it.
+        // A separate process group keeps Ctrl-C from reaching the node, so that `quorate dev`
+        // controls the shutdown order.
         .process_group(0)
         .kill_on_drop(true)
         .spawn()?;
     Ok((child, log))
 }
 
-/// What makes it that node.
-fn settings(node: &PlannedNode, plan: &Plan, home: &Path) -> Vec<(&'static str, String)> {
-    let cookie = home.join(COOKIE_FILE);
+/// Returns the configuration keys that `quorate dev` sets for `node`.
+fn node_settings(
+    node: &PlannedNode,
+    plan: &Plan,
+    cluster_dir: &Path,
+) -> Vec<(&'static str, String)> {
+    let cookie = cluster_dir.join(COOKIE_FILE);
     let mut settings = vec![
         ("node.name", node.node_name()),
         ("node.cookie", format!("file://{}", cookie.display())),
-        ("transport.bind", node.transport()),
-        ("admin.bind", node.admin()),
+        ("transport.bind", node.transport_address()),
+        ("admin.bind", node.admin_address()),
         ("log.format", "text".to_owned()),
     ];
-    match node.mqtt() {
+    match node.mqtt_address() {
         None => settings.push(("node.roles", "core".to_owned())),
         Some(mqtt) => {
             let seeds: Vec<_> = plan.cores.iter().map(PlannedNode::core_address).collect();
@@ -146,21 +160,21 @@ fn settings(node: &PlannedNode, plan: &Plan, home: &Path) -> Vec<(&'static str, 
     settings
 }
 
-/// Each node would refuse them, one after the other.
-pub(super) fn check_settings(plan: &Plan, home: &Path) -> Result<(), Failure> {
-    for set in &plan.sets {
-        let key = set.split('=').next().unwrap_or_default().trim();
+/// Validates the `--set` overrides once, instead of letting every node fail on them.
+pub(super) fn check_overrides(plan: &Plan, cluster_dir: &Path) -> Result<(), Failure> {
+    for setting in &plan.overrides {
+        let key = setting.split('=').next().unwrap_or_default().trim();
         let nodes = plan.cores.iter().chain(&plan.replicants);
-        let mut own = nodes.flat_map(|node| settings(node, plan, home));
-        if own.any(|(own, _)| own == key) {
+        let mut managed_settings = nodes.flat_map(|node| node_settings(node, plan, cluster_dir));
+        if managed_settings.any(|(managed_key, _)| managed_key == key) {
             return Err(Failure::usage(
-                format!("--set {key}: `quorate dev` gives each node its own"),
-                "leave it out, or start the nodes yourself: quorate node start --help",
+                format!("--set {key}: `quorate dev` sets this key for each node"),
+                "omit it, or start the nodes yourself: quorate node start --help",
             ));
         }
     }
     let sources = Sources {
-        sets: plan.sets.clone(),
+        overrides: plan.overrides.clone(),
         ..Sources::default()
     };
     quorate_conf::load(&sources)?;
@@ -172,7 +186,7 @@ fn open_log(path: &Path) -> io::Result<File> {
     options.create(true).append(true).mode(0o600).open(path)
 }
 
-fn cannot_start(node: &PlannedNode, why: &str) -> Failure {
-    let error = format!("{} could not be started: {why}", node.node_name());
+fn spawn_failure(node: &PlannedNode, reason: &str) -> Failure {
+    let error = format!("{} could not be started: {reason}", node.node_name());
     Problem::new(Code::Internal, error).into()
 }

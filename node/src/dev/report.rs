@@ -1,39 +1,39 @@
-//! What is told of the nodes while they run.
+//! Reports the warnings, exits and startup failures of `quorate dev` nodes to the user.
 
 use std::process::ExitStatus;
 
 use quorate_admin::api::{Code, Problem};
 
-use super::log_tail::is_alarming;
+use super::log_tail::is_warning_or_error;
 use super::process::NodeProcess;
 use crate::cli::{Failure, Output};
 
-/// What its log has got since the last call.
+/// Returns the lines that the node has logged since the last call.
 pub(super) fn read_log(node: &mut NodeProcess) -> Result<Vec<String>, Failure> {
     node.log.read().map_err(|error| {
         let path = node.log.path().display();
-        Failure::internal(format!("can't read {path}: {error}"))
+        Failure::internal(format!("cannot read {path}: {error}"))
     })
 }
 
-/// The warnings and errors among it.
-pub(super) fn show_log(node: &mut NodeProcess, output: &Output) -> Result<(), Failure> {
+/// Prints the warnings and errors that the node has logged since the last read.
+pub(super) fn show_warnings(node: &mut NodeProcess, output: &Output) -> Result<(), Failure> {
     let lines = read_log(node)?;
-    for line in lines.iter().filter(|line| is_alarming(line)) {
-        output.aside(&node.plan.name, line);
+    for line in lines.iter().filter(|line| is_warning_or_error(line)) {
+        output.log_line(&node.plan.name, line);
     }
     Ok(())
 }
 
-/// A node that ran has ended by itself.
-pub(super) fn show_end(
+/// Reports that a running node has exited on its own.
+pub(super) fn show_exit(
     node: &mut NodeProcess,
     status: ExitStatus,
     output: &Output,
 ) -> Result<(), Failure> {
-    show_log(node, output)?;
+    show_warnings(node, output)?;
     let name = node.plan.node_name();
-    output.warning(&format!("{name} has ended: {status}"));
+    output.warning(&format!("{name} exited: {status}"));
     show_last_lines(node, output);
     Ok(())
 }
@@ -42,15 +42,16 @@ pub(super) fn show_last_lines(node: &NodeProcess, output: &Output) {
     let lines = node.log.last_lines();
     if !lines.is_empty() {
         let path = node.log.path().display();
-        output.note(&format!("the last lines of {path}:"));
+        output.note(&format!("last lines of {path}:"));
     }
     for line in lines {
-        output.aside(&node.plan.name, line);
+        output.log_line(&node.plan.name, line);
     }
 }
 
-/// Why, in the node's own words if it had any, and with its own exit code.
-pub(super) fn failed_at_start(
+/// Builds the failure for a node that exited during startup, reusing its error message, hint and
+/// exit code where possible.
+pub(super) fn startup_failure(
     node: &mut NodeProcess,
     status: ExitStatus,
     output: &Output,
@@ -60,26 +61,35 @@ pub(super) fn failed_at_start(
     }
     let name = node.plan.node_name();
     let lines = node.log.last_lines();
-    let word = |label: &str| lines.iter().find_map(|line| line.strip_prefix(label));
-    let problem = match (word("error: "), word("hint: ")) {
+    let find_prefixed = |prefix: &str| lines.iter().find_map(|line| line.strip_prefix(prefix));
+    let problem = match (find_prefixed("error: "), find_prefixed("hint: ")) {
         (Some(error), hint) => {
-            let mut problem = Problem::new(code(status), format!("{name} did not start: {error}"));
+            let mut problem = Problem::new(
+                code_from_exit_status(status),
+                format!("{name} did not start: {error}"),
+            );
             problem.hint = hint.map(str::to_owned);
             problem
         }
         (None, _) => {
             show_last_lines(node, output);
             let log = node.log.path().display();
-            Problem::new(code(status), format!("{name} did not start: {status}"))
-                .with_hint(format!("its log is {log}"))
+            Problem::new(
+                code_from_exit_status(status),
+                format!("{name} did not start: {status}"),
+            )
+            .with_hint(format!("see its log: {log}"))
         }
     };
     problem.into()
 }
 
-fn code(status: ExitStatus) -> Code {
-    let is_it = |code: &Code| status.code() == Some(i32::from(code.exit_code()));
-    Code::ALL.into_iter().find(is_it).unwrap_or(Code::Internal)
+fn code_from_exit_status(status: ExitStatus) -> Code {
+    let matches_status = |code: &Code| status.code() == Some(i32::from(code.exit_code()));
+    Code::ALL
+        .into_iter()
+        .find(matches_status)
+        .unwrap_or(Code::Internal)
 }
 
 #[cfg(test)]
@@ -89,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exit_code_of_the_node_is_ours() {
+    fn exit_status_maps_to_error_code() {
         for (wait_status, expected) in [
             (78 << 8, Code::Configuration),
             (69 << 8, Code::Unavailable),
@@ -97,7 +107,10 @@ mod tests {
             (0, Code::Internal),
             (9, Code::Internal),
         ] {
-            assert_eq!(code(ExitStatus::from_raw(wait_status)), expected);
+            assert_eq!(
+                code_from_exit_status(ExitStatus::from_raw(wait_status)),
+                expected
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the cluster consists of, and what to do with it.
+//! Prints the node table and example commands once a `quorate dev` cluster is up.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -8,18 +8,18 @@ use crate::cli::{Align, Cell, Failure, Output, Table};
 
 pub(super) fn show(nodes: &[NodeProcess], output: &Output) -> Result<(), Failure> {
     output.table(&table(nodes))?;
-    if nodes.iter().any(serves) {
-        output.line("\nMQTT clients may use any replicant: what one publishes, all get.")?;
+    if nodes.iter().any(is_replicant) {
+        output.line("\nConnect MQTT clients to any replicant; messages reach all of them.")?;
     }
-    let program = program();
-    output.line("\nTry, in another terminal:")?;
-    for command in commands(nodes) {
+    let program = program_name();
+    output.line("\nTry these in another terminal:")?;
+    for command in example_commands(nodes) {
         output.line(&format!("  {program} {command}"))?;
     }
-    output.line("\nCtrl-C stops it all.")
+    output.line("\nPress Ctrl-C to stop the cluster.")
 }
 
-const fn serves(node: &NodeProcess) -> bool {
+const fn is_replicant(node: &NodeProcess) -> bool {
     node.plan.mqtt_port.is_some()
 }
 
@@ -34,64 +34,71 @@ fn table(nodes: &[NodeProcess]) -> Table {
         ("DATA", Align::Left),
     ]);
     for node in nodes {
-        table.row(vec![
+        table.push_row(vec![
             Cell::new(node.plan.node_name()),
-            Cell::new(if serves(node) { "replicant" } else { "core" }),
-            Cell::of(Some(node.pid)),
-            Cell::new(node.plan.mqtt().unwrap_or_else(|| "-".to_owned())),
-            Cell::new(node.plan.transport()),
-            Cell::new(format!("http://{}", node.plan.admin())),
+            Cell::new(if is_replicant(node) {
+                "replicant"
+            } else {
+                "core"
+            }),
+            Cell::optional(Some(node.pid)),
+            Cell::new(node.plan.mqtt_address().unwrap_or_else(|| "-".to_owned())),
+            Cell::new(node.plan.transport_address()),
+            Cell::new(format!("http://{}", node.plan.admin_address())),
             Cell::new(node.dir.display().to_string()),
         ]);
     }
     table
 }
 
-/// Three that work as they are.
-fn commands(nodes: &[NodeProcess]) -> Vec<String> {
-    let cores: Vec<_> = nodes.iter().filter(|node| !serves(node)).collect();
+/// Returns three example commands that can be run unchanged against this cluster.
+fn example_commands(nodes: &[NodeProcess]) -> Vec<String> {
+    let cores: Vec<_> = nodes.iter().filter(|node| !is_replicant(node)).collect();
     let (Some(first), Some(last)) = (cores.first(), cores.last()) else {
         return Vec::new();
     };
-    let of = |node: &NodeProcess, command: &str| {
-        format!("{command} --dir {}", quoted(node.dir.as_os_str()))
+    let on_node = |node: &NodeProcess, command: &str| {
+        format!("{command} --dir {}", shell_quote(node.dir.as_os_str()))
     };
     let third = match (cores.len(), nodes.len()) {
-        (1, 1) => of(first, "token create --role core"),
-        (cores, all) if cores == all => of(last, "node leave"),
-        _ => of(first, "token create --role replicant"),
+        (1, 1) => on_node(first, "token create --role core"),
+        (core_count, node_count) if core_count == node_count => on_node(last, "node leave"),
+        _ => on_node(first, "token create --role replicant"),
     };
     vec![
-        of(first, "cluster status"),
-        of(last, "cluster history"),
+        on_node(first, "cluster status"),
+        on_node(last, "cluster history"),
         third,
     ]
 }
 
-/// What a shell finds as this very program.
-fn program() -> String {
-    let Ok(this) = std::env::current_exe() else {
+/// Returns `quorate` if `PATH` resolves it to this executable, and otherwise the full path.
+fn program_name() -> String {
+    let Ok(current_exe) = std::env::current_exe() else {
         return "quorate".to_owned();
     };
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path)
-        .map(|folder| folder.join("quorate"))
+    let on_path = std::env::split_paths(&path)
+        .map(|dir| dir.join("quorate"))
         .find(|file| file.is_file());
-    match found.and_then(|file| file.canonicalize().ok()) {
-        Some(found) if is_same(&found, &this) => "quorate".to_owned(),
-        _ => quoted(this.as_os_str()),
+    match on_path.and_then(|file| file.canonicalize().ok()) {
+        Some(on_path) if is_same_file(&on_path, &current_exe) => "quorate".to_owned(),
+        _ => shell_quote(current_exe.as_os_str()),
     }
 }
 
-fn is_same(found: &Path, this: &Path) -> bool {
-    this.canonicalize().is_ok_and(|this| this == found)
+fn is_same_file(on_path: &Path, current_exe: &Path) -> bool {
+    current_exe
+        .canonicalize()
+        .is_ok_and(|current_exe| current_exe == on_path)
 }
 
-/// For a shell. What is no UTF-8 can't be shown, and is not used here.
-fn quoted(text: &OsStr) -> String {
+/// Quotes `text` for a shell if necessary. Invalid UTF-8 is replaced, since the result is only
+/// displayed.
+fn shell_quote(text: &OsStr) -> String {
     let text = text.to_string_lossy();
-    let is_plain = |one: char| one.is_ascii_alphanumeric() || "/._-+,:@%=".contains(one);
-    if !text.is_empty() && text.chars().all(is_plain) {
+    let is_safe = |ch: char| ch.is_ascii_alphanumeric() || "/._-+,:@%=".contains(ch);
+    if !text.is_empty() && text.chars().all(is_safe) {
         return text.into_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))
@@ -102,14 +109,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_in_a_shell() {
+    fn quotes_paths_only_when_needed() {
         for (path, expected) in [
             ("/tmp/q-1/core1", "/tmp/q-1/core1"),
             ("/my data", "'/my data'"),
             ("/it's", r"'/it'\''s'"),
             ("", "''"),
         ] {
-            assert_eq!(quoted(OsStr::new(path)), expected);
+            assert_eq!(shell_quote(OsStr::new(path)), expected);
         }
     }
 }

@@ -1,40 +1,41 @@
-//! What the broker of a node counts.
+//! A shared handle to the MQTT broker's metrics. The admin API starts before the broker, so the
+//! handle is empty until the broker attaches to it.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use quorate_admin::Check;
+use quorate_admin::HealthCheck;
 use quorate_broker::Metrics;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct BrokerMetrics {
+pub(crate) struct BrokerMetricsHandle {
     broker: Arc<OnceLock<Arc<Metrics>>>,
 }
 
-impl BrokerMetrics {
-    /// From now on the broker says it.
-    pub(super) fn follow(&self, metrics: &Arc<Metrics>) {
-        // A process has one broker at most.
+impl BrokerMetricsHandle {
+    /// Publishes the metrics of the broker that has just started.
+    pub(super) fn attach(&self, metrics: &Arc<Metrics>) {
+        // A process starts at most one broker, so the cell is still empty.
         let _ = self.broker.set(Arc::clone(metrics));
     }
 
-    /// None where there is no broker, or not yet.
-    pub(crate) fn now(&self) -> Option<&Metrics> {
+    /// Returns the metrics, or `None` if no broker has started.
+    pub(crate) fn get(&self) -> Option<&Metrics> {
         self.broker.get().map(|metrics| &**metrics)
     }
 
-    /// Fails when the broker sends its clients away.
-    pub(crate) fn check(&self) -> Option<Check> {
-        let is_draining = self.now()?.is_draining.load(Ordering::Relaxed);
-        Some(Check {
+    /// Returns the `serving` health check, which fails while the broker is draining its clients.
+    pub(crate) fn health_check(&self) -> Option<HealthCheck> {
+        let is_draining = self.get()?.is_draining.load(Ordering::Relaxed);
+        Some(HealthCheck {
             name: String::from("serving"),
             ok: !is_draining,
-            detail: is_draining.then(|| String::from("this node stops")),
+            detail: is_draining.then(|| String::from("this node is shutting down")),
         })
     }
 
-    /// Clients that have been let in.
-    pub(crate) fn clients(&self) -> Option<u64> {
-        Some(self.now()?.clients.load(Ordering::Relaxed) as u64)
+    /// Returns the number of connected clients, or `None` if no broker has started.
+    pub(crate) fn client_count(&self) -> Option<u64> {
+        Some(self.get()?.clients.load(Ordering::Relaxed) as u64)
     }
 }

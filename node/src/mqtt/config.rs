@@ -1,4 +1,4 @@
-//! What is configured, in the broker's terms.
+//! Translates the node's configuration (`quorate_conf`) into the broker's own `BrokerConfig`.
 
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::Duration;
@@ -14,7 +14,12 @@ use quorate_mqtt::limits::Limits;
 pub(super) fn broker_config(config: &Config, hash_seed: u64) -> BrokerConfig {
     let mqtt = &config.mqtt;
     BrokerConfig {
-        listeners: config.listeners.enabled.iter().map(listener).collect(),
+        listeners: config
+            .listeners
+            .enabled
+            .iter()
+            .map(listener_config)
+            .collect(),
         authentication: AuthenticationConfig {
             allow_anonymous: config.auth.allow_anonymous,
             scram_users: config.auth.scram_users.clone(),
@@ -22,29 +27,29 @@ pub(super) fn broker_config(config: &Config, hash_seed: u64) -> BrokerConfig {
         limits: limits(mqtt),
         max_partial_packet_bytes: mqtt.max_partial_packet_bytes.bytes() as usize,
         max_sessions: mqtt.max_sessions as usize,
-        retained_bound: RetainedQuota {
+        retained_quota: RetainedQuota {
             messages: mqtt.max_retained_messages,
             bytes: mqtt.max_retained_bytes.bytes(),
         },
         shared_strategy: shared_strategy(mqtt.shared_subscription_strategy),
-        keeps_qos_0: mqtt.keep_qos_0,
+        keep_qos_0: mqtt.keep_qos_0,
         threads: config
             .broker
             .threads
-            .map_or_else(processors, |threads| usize::from(threads.get())),
+            .map_or_else(available_cpus, |threads| usize::from(threads.get())),
         server_reference: mqtt.server_reference.as_deref().map(Into::into),
         hash_seed,
         drain_timeout: mqtt.drain_timeout.get(),
-        planted: crate::planted::planted(),
+        mutant: crate::mutant::from_env(),
     }
 }
 
-/// How many processors the node may use.
-fn processors() -> usize {
+/// Returns the number of CPUs available to this process.
+fn available_cpus() -> usize {
     std::thread::available_parallelism().map_or(1, NonZeroUsize::get)
 }
 
-fn listener(listener: &quorate_conf::ListenerConfig) -> ListenerConfig {
+fn listener_config(listener: &quorate_conf::ListenerConfig) -> ListenerConfig {
     let max_bytes_rate = listener.max_bytes_rate.map(|rate| rate.bytes());
     ListenerConfig {
         name: listener.id.to_string(),
@@ -54,12 +59,12 @@ fn listener(listener: &quorate_conf::ListenerConfig) -> ListenerConfig {
         first_packet_timeout: listener.first_packet_timeout.get(),
         max_bytes_rate: max_bytes_rate.and_then(NonZeroU64::new),
         max_messages_rate: listener.max_messages_rate,
-        carrier: carrier(&listener.carrier),
+        transport: transport(&listener.transport),
     }
 }
 
-fn carrier(carrier: &quorate_conf::ListenerTransport) -> ListenerTransport {
-    match carrier {
+fn transport(transport: &quorate_conf::ListenerTransport) -> ListenerTransport {
+    match transport {
         quorate_conf::ListenerTransport::Stream {
             proxy_protocol,
             tls,
@@ -87,7 +92,7 @@ fn tls_config(tls: &quorate_conf::ListenerTls) -> TlsConfig {
             quorate_conf::TlsVersion::V1_3 => TlsVersion::V1_3,
         },
         client_certificates: match &tls.client_certificates {
-            quorate_conf::ClientCertificates::NotAsked => ClientCertificates::NotAsked,
+            quorate_conf::ClientCertificates::NotRequested => ClientCertificates::NotRequested,
             quorate_conf::ClientCertificates::Optional { ca } => {
                 ClientCertificates::Optional { ca: ca.clone() }
             }
@@ -151,19 +156,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_configured_reaches_the_broker() {
+    fn settings_are_passed_to_the_broker() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "[mqtt]\nmax_inflight = 7\nkeepalive_multiplier = 2\nretain_available = false\n\
-                    max_qos = 1\nmax_unfinished_bytes = \"3KB\"\nmax_sessions = 8\nmax_retained_messages = 9\nmax_retained_bytes = \"2KB\"\n\
+                    max_qos = 1\nmax_partial_packet_bytes = \"3KB\"\nmax_sessions = 8\nmax_retained_messages = 9\nmax_retained_bytes = \"2KB\"\n\
                     server_reference = \"other:1883\"\nresponse_prefix = \"r/\"\nmax_subscription_bytes = \"4KB\"\n\
                     session_expiry_max = \"1h\"\nshared_subscription_strategy = \"sticky\"\n\
                     [listeners.tcp.default]\nbind = \"127.0.0.1:0\"\nmax_connections = 5\n";
         std::fs::write(file.path(), text).unwrap();
         let loaded = crate::config::load(Some(file.path()), &[], None);
-        let config = loaded
-            .map_err(|_| "the configuration is wrong")
-            .unwrap()
-            .config;
+        let config = loaded.map_err(|_| "invalid configuration").unwrap().config;
         let broker = broker_config(&config, 1);
         assert_eq!(broker.limits.max_inflight.get(), 7);
         assert_eq!(broker.limits.keep_alive_percent, 200);
@@ -171,11 +173,11 @@ mod tests {
         assert_eq!(broker.limits.session_expiry_v3_s, 3600);
         assert!(!broker.limits.retain_available);
         assert_eq!(broker.limits.max_qos, QoS::AtLeastOnce);
-        let bound = RetainedQuota {
+        let quota = RetainedQuota {
             messages: 9,
             bytes: 2_048,
         };
-        assert_eq!(broker.retained_bound, bound);
+        assert_eq!(broker.retained_quota, quota);
         assert_eq!(broker.max_partial_packet_bytes, 3 * 1024);
         assert_eq!(broker.max_sessions, 8);
         assert_eq!(broker.limits.max_subscription_bytes, 4 * 1024);

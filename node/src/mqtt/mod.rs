@@ -1,13 +1,15 @@
-//! The broker of a node: when it begins to serve, with which configuration, and how it
-//! ends.
+//! Runs the node's MQTT broker: starts it once the node holds a lease, and drains it on shutdown.
+//!
+//! `config` translates the node's configuration, `file_reload` reloads certificates and users, and
+//! `broker_metrics` exposes the broker's counters to the admin API.
 
 mod broker_metrics;
-mod changed_files;
 mod config;
+mod file_reload;
 
 use std::time::Duration;
 
-pub(crate) use broker_metrics::BrokerMetrics;
+pub(crate) use broker_metrics::BrokerMetricsHandle;
 use quorate_admin::api::{Code, Problem};
 use quorate_broker::{Broker, ListenerError, Peers, StartError};
 use quorate_conf::Config;
@@ -15,20 +17,20 @@ use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::task::JoinError;
 
-/// How often a node looks whether it may begin to serve.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// What the cluster gets to take note of who has left.
-const LAST_PROPOSALS: Duration = Duration::from_secs(1);
-/// How often it looks whether its broker is still there.
-const LOOK_AT_BROKER_EVERY: Duration = Duration::from_secs(1);
+/// How often startup checks whether the node may begin serving.
+const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long shutdown waits for the broker's last proposals, such as disconnects, to commit.
+const PROPOSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the broker is checked for having stopped.
+const BROKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Serves MQTT from the moment at which the cluster knows of the node, until `stop`.
-/// Without listeners there is nothing to serve.
+/// Serves MQTT from when the node first holds a lease (is no longer fenced) until `stop` completes.
+/// If no listeners are enabled, it only waits for `stop`.
 pub(crate) async fn serve(
     config: Config,
-    member: ClusterHandle,
-    neighbours: Peers,
-    metrics: BrokerMetrics,
+    cluster: ClusterHandle,
+    peers: Peers,
+    metrics: BrokerMetricsHandle,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Problem> {
     if config.listeners.enabled.is_empty() {
@@ -36,88 +38,89 @@ pub(crate) async fn serve(
         return Ok(());
     }
     let mut stop = std::pin::pin!(stop);
-    while neighbours.is_fenced() {
+    while peers.is_fenced() {
         tokio::select! {
             () = &mut stop => return Ok(()),
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(FENCE_POLL_INTERVAL) => {}
         }
     }
     let broker_config = config::broker_config(&config, hash_seed()?);
     let visibility_wait = config.subscribe.visibility_wait.get();
-    let (plane, proposing) = ClusterControlPlane::new(member, visibility_wait);
-    let mut proposing = tokio::spawn(proposing);
-    let broker = Broker::start_among(broker_config, plane, neighbours);
-    let broker = broker.map_err(|error| why_not(&error))?;
-    metrics.follow(broker.metrics());
+    let (control_plane, proposer) = ClusterControlPlane::new(cluster, visibility_wait);
+    let mut proposer = tokio::spawn(proposer);
+    let broker = Broker::start_with_peers(broker_config, control_plane, peers);
+    let broker = broker.map_err(|error| start_problem(&error))?;
+    metrics.attach(broker.metrics());
     for (listener, address) in config.listeners.enabled.iter().zip(broker.addresses()) {
-        tracing::info!(listener = %listener.id, %address, "MQTT is served");
+        tracing::info!(listener = %listener.id, %address, "MQTT listener started");
     }
     tokio::select! {
         () = stop => {}
-        never = changed_files::follow(&config, &broker) => match never {},
-        () = ended(&broker) => {}
+        never = file_reload::watch(&config, &broker) => match never {},
+        () = wait_for_broker_exit(&broker) => {}
     }
-    let drained = tokio::task::spawn_blocking(move || broker.drain()).await;
-    // The broker is gone, and with it the plane: the task ends with the last proposal. Without a
-    // majority that would never be.
-    if tokio::time::timeout(LAST_PROPOSALS, &mut proposing)
+    let drain_result = tokio::task::spawn_blocking(move || broker.drain()).await;
+    // Dropping the broker dropped the control plane, so the proposer exits after its last proposal.
+    // Without a quorum that would never happen, hence the timeout.
+    if tokio::time::timeout(PROPOSAL_FLUSH_TIMEOUT, &mut proposer)
         .await
         .is_err()
     {
-        proposing.abort();
+        proposer.abort();
     }
-    match drained {
+    match drain_result {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(Problem::new(Code::Internal, error.to_string())),
         Err(panic) => Err(Problem::new(Code::Internal, panic.to_string())),
     }
 }
 
-/// Waits until the broker has ended by itself, which it does only when it cannot go on.
-async fn ended(broker: &Broker) {
+/// Waits until the broker stops on its own, which happens only on a fatal error.
+async fn wait_for_broker_exit(broker: &Broker) {
     while broker.is_serving() {
-        tokio::time::sleep(LOOK_AT_BROKER_EVERY).await;
+        tokio::time::sleep(BROKER_POLL_INTERVAL).await;
     }
 }
 
-fn why_not(error: &StartError) -> Problem {
-    let problem = |code| Problem::new(code, format!("no MQTT is served: {error}"));
+fn start_problem(error: &StartError) -> Problem {
+    let problem = |code| Problem::new(code, format!("cannot start the MQTT broker: {error}"));
     match error {
         StartError::Listener(ListenerError::Bind { name, .. }) => problem(Code::Unavailable)
             .with_hint(format!(
-                "another process may have the port: set listeners.{name}.bind, or stop it"
+                "another process may be using the port: stop it, or change listeners.{name}.bind"
             )),
         StartError::Listener(ListenerError::Certificates { name, .. }) => {
             problem(Code::Configuration).with_hint(format!(
-                "set listeners.{name}.cert, .key and .client_ca to PEM files that fit each other"
+                "set listeners.{name}.cert, .key and .client_ca to matching PEM files"
             ))
         }
         StartError::Users(_) => problem(Code::Configuration).with_hint(
-            "the file is that of auth.scram_users; `quorate config user NAME` prints a line for it",
+            "check the auth.scram_users file; `quorate config user NAME` prints an entry for it",
         ),
         StartError::System(_) => problem(Code::Unavailable),
     }
 }
 
-/// Whether the files that the configuration names would do.
+/// Validates the certificate and user files that the configuration refers to.
 pub(crate) fn check_files(config: &Config) -> Result<(), Problem> {
     let broker_config = config::broker_config(config, 0);
-    Broker::check(&broker_config).map_err(|error| why_not(&error))
+    Broker::validate_config(&broker_config).map_err(|error| start_problem(&error))
 }
 
-/// Why a broker ended that nobody stopped.
-pub(crate) fn why_it_ended(ended: Result<Result<(), Problem>, JoinError>) -> Problem {
-    match ended {
-        Ok(Ok(())) => Problem::new(Code::Internal, "the MQTT broker ended"),
+/// Explains why the broker task exited without being asked to stop.
+pub(crate) fn exit_problem(task_result: Result<Result<(), Problem>, JoinError>) -> Problem {
+    match task_result {
+        Ok(Ok(())) => Problem::new(Code::Internal, "the MQTT broker stopped unexpectedly"),
         Ok(Err(problem)) => problem,
         Err(panic) => Problem::new(Code::Internal, format!("the MQTT broker failed: {panic}")),
     }
 }
 
-/// Keeps clients from choosing what collides.
+/// Returns a random hash seed, so that clients cannot craft colliding keys.
 fn hash_seed() -> Result<u64, Problem> {
     let mut seed = [0; 8];
-    let drawn = SystemRandom::new().fill(&mut seed);
-    drawn.map_err(|_| Problem::new(Code::Internal, "the system has no random numbers"))?;
+    let filled = SystemRandom::new().fill(&mut seed);
+    filled
+        .map_err(|_| Problem::new(Code::Internal, "the system random number generator failed"))?;
     Ok(u64::from_le_bytes(seed))
 }

@@ -1,5 +1,5 @@
-//! A cluster of real processes through all that may happen to its nodes, under
-//! writes: nothing that was acknowledged is lost.
+//! Fault tests for a cluster of real core processes under a continuous write load: no acknowledged
+//! write may be lost when nodes crash, pause, restart, join, leave or lose their disk.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,108 +11,119 @@ use quorate_admin::api::HistoryEvent;
 use crate::support::cluster::Cluster;
 use crate::support::load::quick_or_full;
 use crate::support::node::Node;
-use crate::support::wait::until;
-use crate::support::writer::{Takeover, Writer, watch_takeover};
+use crate::support::wait::wait_until;
+use crate::support::writer::{FailoverTimes, Writer, measure_failover};
 
 #[test]
 fn writes_survive_leader_kills() {
-    under_writes(|cluster, writer, _| kill_leaders(cluster, writer));
+    run_fault_under_writes(|cluster, writer, _| kill_leaders(cluster, writer));
 }
 
 #[test]
 fn writes_survive_a_paused_leader() {
-    under_writes(|cluster, writer, _| pause_the_leader(cluster, writer));
+    run_fault_under_writes(|cluster, writer, _| pause_leader(cluster, writer));
 }
 
 #[test]
 fn writes_survive_a_full_restart() {
-    under_writes(|cluster, writer, _| restart_all(cluster, writer));
+    run_fault_under_writes(|cluster, writer, _| restart_all(cluster, writer));
 }
 
 #[test]
 fn writes_survive_joins_and_leaves() {
-    under_writes(grow_and_shrink);
+    run_fault_under_writes(grow_and_shrink);
 }
 
 #[test]
 fn writes_survive_a_lost_disk() {
-    under_writes(|cluster, writer, _| replace_a_lost_disk(cluster, writer));
+    run_fault_under_writes(|cluster, writer, _| replace_lost_disk(cluster, writer));
 }
 
 /// Runs `fault` on three cores under writes, then checks every acknowledged write on every core.
-fn under_writes(fault: impl FnOnce(&mut Cluster, &Writer, &Path)) {
-    let home = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::form(home.path(), 3);
+fn run_fault_under_writes(fault: impl FnOnce(&mut Cluster, &Writer, &Path)) {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::form(base_dir.path(), 3);
     let writer = Writer::start(cluster.targets.clone());
-    until("the first writes are acknowledged", || {
-        let writes = writer.ledger.writes();
+    wait_until("the first writes are acknowledged", || {
+        let writes = writer.ledger.write_count();
         (writes >= 3).then_some(()).ok_or(writes.to_string())
     });
-    fault(&mut cluster, &writer, home.path());
+    fault(&mut cluster, &writer, base_dir.path());
 
     let ledger = writer.stop();
-    cluster.wait_whole();
+    cluster.wait_healthy();
     for node in &cluster.nodes {
-        ledger.check(node);
+        ledger.verify(node);
     }
     for node in &mut cluster.nodes {
         assert!(node.terminate().success(), "{}", node.name);
     }
-    println!("{} writes were acknowledged", ledger.writes());
+    println!("{} writes were acknowledged", ledger.write_count());
 }
 
 fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
-    let lives_before = last_lives(&check_history(cluster));
-    let mut takeovers: Vec<Takeover> = Vec::new();
-    let mut starts: BTreeMap<String, u64> = BTreeMap::new();
+    let incarnations_before = latest_incarnations(&check_history(cluster));
+    let mut failovers: Vec<FailoverTimes> = Vec::new();
+    let mut restarts: BTreeMap<String, u64> = BTreeMap::new();
     for _ in 0..quick_or_full(3, 20) {
-        let leader = cluster.leader();
-        let since = Instant::now();
+        let leader = cluster.leader_index();
+        let lost_at = Instant::now();
         cluster.nodes[leader].kill();
-        takeovers.push(watch(cluster, leader, since, writer));
-        let dead = &mut cluster.nodes[leader];
-        *starts.entry(dead.name.clone()).or_default() += 1;
-        dead.start();
+        failovers.push(wait_for_failover(cluster, leader, lost_at, writer));
+        let killed_node = &mut cluster.nodes[leader];
+        *restarts.entry(killed_node.name.clone()).or_default() += 1;
+        killed_node.start();
     }
-    cluster.wait_whole();
+    cluster.wait_healthy();
     for node in &cluster.nodes {
-        writer.ledger.check(node);
+        writer.ledger.verify(node);
     }
-    let elections = sorted(&takeovers, |takeover| takeover.leader);
-    let writes = sorted(&takeovers, |takeover| takeover.write);
-    println!("from a leader's death to the next leader: {elections:?}");
-    println!("from a leader's death to the next write: {writes:?}");
+    let election_times = sorted_durations(&failovers, |failover| failover.new_leader);
+    let write_times = sorted_durations(&failovers, |failover| failover.first_write);
+    println!("time from leader kill to new leader: {election_times:?}");
+    println!("time from leader kill to next write: {write_times:?}");
 
-    // Each start is a new life, whatever became of the one before.
-    let lives = last_lives(&check_history(cluster));
-    for (name, started) in starts {
-        // Who formed the cluster did so in its first life.
-        let before = lives_before.get(&name).copied().unwrap_or(1);
-        let expected = before + started;
-        assert_eq!(lives[&name], expected, "{name} was started {started} times");
+    // Every restart begins a new incarnation, however the previous one ended.
+    let incarnations = latest_incarnations(&check_history(cluster));
+    for (name, restart_count) in restarts {
+        // The founder has no "is up" event for its first incarnation, so default to 1.
+        let before = incarnations_before.get(&name).copied().unwrap_or(1);
+        let expected = before + restart_count;
+        assert_eq!(
+            incarnations[&name], expected,
+            "{name} was restarted {restart_count} times"
+        );
     }
 }
 
-fn watch(cluster: &Cluster, lost: usize, since: Instant, writer: &Writer) -> Takeover {
-    let name = &cluster.nodes[lost].name;
-    watch_takeover(since, name, &cluster.others(lost), &writer.ledger)
+fn wait_for_failover(
+    cluster: &Cluster,
+    old_leader: usize,
+    lost_at: Instant,
+    writer: &Writer,
+) -> FailoverTimes {
+    let name = &cluster.nodes[old_leader].name;
+    measure_failover(lost_at, name, &cluster.others(old_leader), &writer.ledger)
 }
 
-fn sorted(takeovers: &[Takeover], part: impl Fn(&Takeover) -> Duration) -> Vec<Duration> {
-    let mut times: Vec<Duration> = takeovers.iter().map(part).collect();
+fn sorted_durations(
+    failovers: &[FailoverTimes],
+    select: impl Fn(&FailoverTimes) -> Duration,
+) -> Vec<Duration> {
+    let mut times: Vec<Duration> = failovers.iter().map(select).collect();
     times.sort();
     times
 }
 
-fn pause_the_leader(cluster: &mut Cluster, writer: &Writer) {
-    let leader = cluster.leader();
+fn pause_leader(cluster: &mut Cluster, writer: &Writer) {
+    let leader = cluster.leader_index();
     let name = cluster.nodes[leader].name.clone();
-    let since = Instant::now();
+    let lost_at = Instant::now();
     cluster.nodes[leader].pause();
-    let takeover = watch(cluster, leader, since, writer);
-    println!("from a leader's pause: {takeover:?}");
+    let failover = wait_for_failover(cluster, leader, lost_at, writer);
+    println!("failover after pausing the leader: {failover:?}");
     for node in cluster.others(leader) {
-        until(&format!("{} follows another", node.name), || {
+        wait_until(&format!("{} follows a new leader", node.name), || {
             let status = node.status()?;
             let leader = status.leader.clone().unwrap_or_default();
             (!leader.is_empty() && leader != name)
@@ -120,153 +131,173 @@ fn pause_the_leader(cluster: &mut Cluster, writer: &Writer) {
                 .ok_or(format!("{status:?}"))
         });
     }
-    cluster.nodes[leader].go_on();
-    let status = cluster.wait_whole();
+    cluster.nodes[leader].resume();
+    let status = cluster.wait_healthy();
     assert_ne!(status.leader.as_deref(), Some(name.as_str()));
     for node in &cluster.nodes {
-        writer.ledger.check(node);
+        writer.ledger.verify(node);
     }
 }
 
 fn restart_all(cluster: &mut Cluster, writer: &Writer) {
     cluster.nodes.iter_mut().for_each(Node::kill);
-    let acknowledged = writer.ledger.writes();
+    let writes_before = writer.ledger.write_count();
     cluster.nodes.iter_mut().rev().for_each(Node::start);
-    cluster.wait_whole();
+    cluster.wait_healthy();
     for node in &cluster.nodes {
-        writer.ledger.check(node);
+        writer.ledger.verify(node);
     }
-    until("writes go on", || {
-        let now = writer.ledger.writes();
-        (now > acknowledged)
+    wait_until("writes resume", || {
+        let writes_now = writer.ledger.write_count();
+        (writes_now > writes_before)
             .then_some(())
-            .ok_or_else(|| now.to_string())
+            .ok_or_else(|| writes_now.to_string())
     });
     check_history(cluster);
 }
 
-fn grow_and_shrink(cluster: &mut Cluster, writer: &Writer, home: &Path) {
+fn grow_and_shrink(cluster: &mut Cluster, writer: &Writer, base_dir: &Path) {
     for short_name in ["core4", "core5"] {
-        cluster.add(Node::alone(home, short_name));
+        cluster.add(Node::start_standalone(base_dir, short_name));
     }
-    let mut gone = Vec::new();
+    let mut departed = Vec::new();
     for is_leader in [true, false] {
-        let at = match is_leader {
-            true => cluster.leader(),
-            false => cluster.follower(),
+        let index = match is_leader {
+            true => cluster.leader_index(),
+            false => cluster.follower_index(),
         };
-        let mut node = cluster.remove(at);
-        let ended = node.run(&["node", "leave"]);
-        assert_eq!((ended.code, ended.stderr.as_str()), (0, ""), "{ended:?}");
+        let mut node = cluster.remove(index);
+        let output = node.run_cli(&["node", "leave"]);
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
         if !is_leader {
-            assert!(!ended.stdout.contains("handing"), "{ended:?}");
+            assert!(
+                !output.stdout.contains("transferring leadership"),
+                "{output:?}"
+            );
         }
-        cluster.wait_whole();
+        cluster.wait_healthy();
         assert!(node.terminate().success(), "{}", node.name);
-        gone.push(node.name.clone());
+        departed.push(node.name.clone());
     }
     for node in &cluster.nodes {
-        writer.ledger.check(node);
+        writer.ledger.verify(node);
     }
     let history = check_history(cluster);
-    for name in gone {
-        assert_eq!(count(&history, &format!("{name} was removed")), 1, "{name}");
-        assert_eq!(who_had_leave(&history, &name), Some(&name));
+    for name in departed {
+        assert_eq!(
+            count_events(&history, &format!("{name} was removed")),
+            1,
+            "{name}"
+        );
+        assert_eq!(leave_requester(&history, &name), Some(&name));
     }
 }
 
-fn replace_a_lost_disk(cluster: &mut Cluster, writer: &Writer) {
-    let at = cluster.follower();
-    let name = cluster.nodes[at].name.clone();
-    let old_id = id_of(&cluster.nodes[at], &name);
-    let mut lost = cluster.remove(at);
-    lost.kill();
-    fs::remove_dir_all(&lost.dir).unwrap();
+fn replace_lost_disk(cluster: &mut Cluster, writer: &Writer) {
+    let index = cluster.follower_index();
+    let name = cluster.nodes[index].name.clone();
+    let old_id = node_id(&cluster.nodes[index], &name);
+    let mut wiped_node = cluster.remove(index);
+    wiped_node.kill();
+    fs::remove_dir_all(&wiped_node.dir).unwrap();
 
-    let removed_before = count(&cluster.nodes[0].history(), &format!("{name} was removed"));
-    let ended = cluster.nodes[0].run(&["cluster", "force-leave", &name]);
-    let expected = format!("{name} is removed from the cluster\n");
-    assert_eq!((ended.code, &ended.stdout), (0, &expected), "{ended:?}");
-    cluster.wait_whole();
+    let removed_before = count_events(&cluster.nodes[0].history(), &format!("{name} was removed"));
+    let output = cluster.nodes[0].run_cli(&["cluster", "force-leave", &name]);
+    let expected = format!("removed {name} from the cluster\n");
+    assert_eq!((output.code, &output.stdout), (0, &expected), "{output:?}");
+    cluster.wait_healthy();
 
-    lost.start();
-    lost.wait_settled();
-    cluster.add(lost);
-    let new_id = id_of(&cluster.nodes[0], &name);
-    assert_ne!(old_id, new_id, "{name} must not come back as who it was");
+    wiped_node.start();
+    wiped_node.wait_until_member();
+    cluster.add(wiped_node);
+    let new_id = node_id(&cluster.nodes[0], &name);
+    assert_ne!(old_id, new_id, "{name} must rejoin with a new node ID");
     for node in &cluster.nodes {
-        writer.ledger.check(node);
+        writer.ledger.verify(node);
     }
     let history = check_history(cluster);
-    let removed = count(&history, &format!("{name} was removed"));
+    let removed = count_events(&history, &format!("{name} was removed"));
     assert_eq!(removed, removed_before + 1);
-    assert_eq!(who_had_leave(&history, &name), Some(&cluster.nodes[0].name));
+    assert_eq!(
+        leave_requester(&history, &name),
+        Some(&cluster.nodes[0].name)
+    );
 }
 
-fn id_of(asked: &Node, name: &str) -> String {
-    let status = asked.status().unwrap();
-    let found = status.nodes.iter().find(|node| node.name == name);
-    found.unwrap().id.clone()
+/// The ID of the member called `name`, according to `observer`.
+fn node_id(observer: &Node, name: &str) -> String {
+    let status = observer.status().unwrap();
+    let member = status.nodes.iter().find(|node| node.name == name);
+    member.unwrap().id.clone()
 }
 
-fn count(history: &[HistoryEvent], what: &str) -> usize {
-    history.iter().filter(|event| event.what == what).count()
+fn count_events(history: &[HistoryEvent], description: &str) -> usize {
+    history
+        .iter()
+        .filter(|event| event.event == description)
+        .count()
 }
 
-/// Who asked for the last leave of that node.
-fn who_had_leave<'a>(history: &'a [HistoryEvent], name: &str) -> Option<&'a String> {
-    let what = format!("{name} is to leave");
-    let left = history.iter().rfind(|event| event.what == what);
-    left.and_then(|event| event.by.as_ref())
+/// The node that requested the most recent leave of the node called `name`.
+fn leave_requester<'a>(history: &'a [HistoryEvent], name: &str) -> Option<&'a String> {
+    let description = format!("{name} is leaving");
+    let leave_event = history.iter().rfind(|event| event.event == description);
+    leave_event.and_then(|event| event.by.as_ref())
 }
 
-/// What holds for any history: the same on all nodes, in order, formed once at
-/// most (the log forgets its oldest events), lives that only grow.
+/// Checks the invariants of the cluster's event history and returns the first node's copy: all
+/// nodes agree, events are ordered by revision, the cluster was formed at most once (old events are
+/// discarded), and incarnations never decrease.
 fn check_history(cluster: &Cluster) -> Vec<HistoryEvent> {
-    let first = cluster.nodes[0].history();
-    assert!(!first.is_empty());
-    assert!(first.is_sorted_by_key(|event| event.revision));
-    assert!(count(&first, "the cluster quorate was formed") <= 1);
-    // Also those who are no members any more.
-    for event in &first {
-        if let Some(voters) = event.what.strip_prefix("the voters are now ") {
+    let history = cluster.nodes[0].history();
+    assert!(!history.is_empty());
+    assert!(history.is_sorted_by_key(|event| event.revision));
+    assert!(count_events(&history, "cluster quorate was formed") <= 1);
+    // Voters are shown by name rather than by ID, even if they are no longer members.
+    for event in &history {
+        if let Some(voters) = event.event.strip_prefix("voters changed to ") {
             let are_names = voters.split(", ").all(|voter| voter.contains('@'));
             assert!(are_names, "{event:?}");
         }
     }
-    let mut lives: BTreeMap<&str, u64> = BTreeMap::new();
-    for (name, life) in first.iter().filter_map(up) {
-        let before = lives.insert(name, life);
-        assert!(before.is_none_or(|before| before <= life), "{name}: {life}");
+    let mut incarnations: BTreeMap<&str, u64> = BTreeMap::new();
+    for (name, incarnation) in history.iter().filter_map(parse_up_event) {
+        let previous = incarnations.insert(name, incarnation);
+        assert!(
+            previous.is_none_or(|previous| previous <= incarnation),
+            "{name}: {incarnation}"
+        );
     }
     for node in &cluster.nodes[1..] {
-        // Writes go on, so one may know more than the other.
+        // Writes continue, so compare only the revisions that both histories cover.
         let other = node.history();
-        let last = first
+        let last_revision = history
             .last()
             .unwrap()
             .revision
             .min(other.last().unwrap().revision);
-        let begin = first[0].revision.max(other[0].revision);
-        let common = |events: &[HistoryEvent]| -> Vec<HistoryEvent> {
-            let inside = events
+        let first_revision = history[0].revision.max(other[0].revision);
+        let overlap = |events: &[HistoryEvent]| -> Vec<HistoryEvent> {
+            let in_range = events
                 .iter()
-                .filter(|event| (begin + 1..=last).contains(&event.revision));
-            inside.cloned().collect()
+                .filter(|event| (first_revision + 1..=last_revision).contains(&event.revision));
+            in_range.cloned().collect()
         };
-        assert_eq!(common(&first), common(&other), "{}", node.name);
+        assert_eq!(overlap(&history), overlap(&other), "{}", node.name);
     }
-    first
+    history
 }
 
-/// `NAME is up in life N, at ADDRESSES`
-fn up(event: &HistoryEvent) -> Option<(&str, u64)> {
-    let (name, rest) = event.what.split_once(" is up in life ")?;
-    let life = rest.split(',').next()?.parse();
-    Some((name, life.expect("a life is a number")))
+/// Parses an event of the form `NAME is up (incarnation N) at ADDRESSES` into `(NAME, N)`.
+fn parse_up_event(event: &HistoryEvent) -> Option<(&str, u64)> {
+    let (name, rest) = event.event.split_once(" is up (incarnation ")?;
+    let incarnation = rest.split(')').next()?.parse();
+    Some((name, incarnation.expect("the incarnation must be a number")))
 }
 
-fn last_lives(history: &[HistoryEvent]) -> BTreeMap<String, u64> {
-    let lives = history.iter().filter_map(up);
-    lives.map(|(name, life)| (name.to_owned(), life)).collect()
+fn latest_incarnations(history: &[HistoryEvent]) -> BTreeMap<String, u64> {
+    let incarnations = history.iter().filter_map(parse_up_event);
+    incarnations
+        .map(|(name, incarnation)| (name.to_owned(), incarnation))
+        .collect()
 }

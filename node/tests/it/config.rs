@@ -1,129 +1,148 @@
-//! `quorate config`, as it is typed.
+//! Tests the `quorate config` subcommands (`check`, `show`, `example` and `user`) by running the
+//! binary.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use crate::common::{end, quorate, run};
+use crate::common::{quorate, run, run_to_exit};
 
 fn lines(text: &str) -> Vec<&str> {
     text.lines().collect()
 }
 
 #[test]
-fn a_good_one_is_ok() {
-    let ended = run(&["config", "check"]);
-    assert_eq!(ended.stdout, "configuration ok\n", "{ended:?}");
-    assert_eq!((ended.code, ended.stderr.as_str()), (0, ""));
+fn check_accepts_default_config() {
+    let output = run(&["config", "check"]);
+    assert_eq!(output.stdout, "configuration ok\n", "{output:?}");
+    assert_eq!((output.code, output.stderr.as_str()), (0, ""));
 }
 
-/// What a node would fail on only when it has formed a cluster.
+/// Without this check, a node would fail on these files only after it had formed a cluster.
 #[test]
-fn files_that_are_of_no_use_are_told() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name).display().to_string();
+fn check_rejects_invalid_users_and_certificate_files() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| temp_dir.path().join(name).display().to_string();
     fs::write(path("users"), "alice\n").unwrap();
     fs::write(path("pem"), "no PEM\n").unwrap();
     let users = format!("auth.scram_users={}", path("users"));
     let cert = format!("listeners.tls.a.cert={}", path("pem"));
     let key = format!("listeners.tls.a.key={}", path("pem"));
-    for (sets, hint) in [
+    for (settings, hint) in [
         (vec![users.as_str()], "quorate config user"),
         (vec![&cert, &key], "listeners.tls.a.cert"),
     ] {
-        let sets = sets.into_iter().flat_map(|set| ["--set", set]);
-        let line: Vec<&str> = ["config", "check"].into_iter().chain(sets).collect();
-        let ended = run(&line);
-        assert_eq!((ended.code, ended.stdout.as_str()), (78, ""), "{ended:?}");
-        assert!(ended.stderr.contains(hint), "{ended:?}");
+        let set_flags = settings.into_iter().flat_map(|setting| ["--set", setting]);
+        let args: Vec<&str> = ["config", "check"].into_iter().chain(set_flags).collect();
+        let output = run(&args);
+        assert_eq!(
+            (output.code, output.stdout.as_str()),
+            (78, ""),
+            "{output:?}"
+        );
+        assert!(output.stderr.contains(hint), "{output:?}");
     }
 }
 
 #[test]
-fn the_line_of_a_user_is_one_that_a_node_takes() {
-    let folder = tempfile::tempdir().unwrap();
-    let asked = quorate(&["config", "user", "alice"]);
-    let ended = end(asked, "wonderland\nnot this\n");
-    assert_eq!(ended.code, 0, "{ended:?}");
-    let line = ended.stdout;
-    assert!(line.starts_with("alice:") && line.ends_with('\n'), "{line}");
-    let file = folder.path().join("users");
-    fs::write(&file, &line).unwrap();
+fn user_prints_a_valid_users_file_entry() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let command = quorate(&["config", "user", "alice"]);
+    let output = run_to_exit(command, "wonderland\nnot this\n");
+    assert_eq!(output.code, 0, "{output:?}");
+    let entry = output.stdout;
+    assert!(
+        entry.starts_with("alice:") && entry.ends_with('\n'),
+        "{entry}"
+    );
+    let file = temp_dir.path().join("users");
+    fs::write(&file, &entry).unwrap();
     let users = format!("auth.scram_users={}", file.display());
     assert_eq!(run(&["config", "check", "--set", &users]).code, 0);
-    let ended = run(&["config", "user", "a:b"]);
-    assert_eq!(ended.code, 64, "{ended:?}");
+    let output = run(&["config", "user", "a:b"]);
+    assert_eq!(output.code, 64, "{output:?}");
 }
 
 #[test]
-fn every_problem_is_told_at_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("q.toml");
+fn check_reports_all_errors_at_once() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let file = temp_dir.path().join("q.toml");
     fs::write(&file, "[node]\nnmae = \"core1@h\"\n").unwrap();
     let file = file.display().to_string();
-    let line = ["config", "check", "-c", &file, "--set", "log.level=inof"];
-    let ended = run(&line);
-    assert_eq!((ended.code, ended.stdout.as_str()), (78, ""), "{ended:?}");
-    let told = lines(&ended.stderr);
-    let starts: Vec<_> = told
+    let args = ["config", "check", "-c", &file, "--set", "log.level=inof"];
+    let output = run(&args);
+    assert_eq!(
+        (output.code, output.stdout.as_str()),
+        (78, ""),
+        "{output:?}"
+    );
+    let stderr_lines = lines(&output.stderr);
+    let prefixes: Vec<_> = stderr_lines
         .iter()
         .map(|line| line.split(' ').next().unwrap())
         .collect();
-    assert_eq!(starts, ["error:", "hint:", "error:", "hint:"], "{ended:?}");
-    assert!(
-        told[0].contains("nmae") && told[0].contains(":2"),
-        "{ended:?}"
+    assert_eq!(
+        prefixes,
+        ["error:", "hint:", "error:", "hint:"],
+        "{output:?}"
     );
-    assert!(told[1].contains("node.name"), "{ended:?}");
-    assert!(told[2].contains("log.level"), "{ended:?}");
-    assert!(told[3].contains("info"), "{ended:?}");
+    assert!(
+        stderr_lines[0].contains("nmae") && stderr_lines[0].contains(":2"),
+        "{output:?}"
+    );
+    assert!(stderr_lines[1].contains("node.name"), "{output:?}");
+    assert!(stderr_lines[2].contains("log.level"), "{output:?}");
+    assert!(stderr_lines[3].contains("info"), "{output:?}");
 }
 
 #[test]
-fn a_warning_is_told_and_is_no_failure() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("q.toml");
+fn check_prints_warning_but_succeeds() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let file = temp_dir.path().join("q.toml");
     fs::write(&file, format!("[node]\ncookie = \"{}\"\n", "5e".repeat(32))).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
     let file = file.display().to_string();
-    let ended = run(&["config", "check", "-c", &file]);
-    assert_eq!(ended.code, 0, "{ended:?}");
-    assert_eq!(ended.stdout, "configuration ok\n");
-    assert!(ended.stderr.starts_with("warning: "), "{ended:?}");
-    assert!(!ended.stderr.contains("5e5e"), "{ended:?}");
+    let output = run(&["config", "check", "-c", &file]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert_eq!(output.stdout, "configuration ok\n");
+    assert!(output.stderr.starts_with("warning: "), "{output:?}");
+    assert!(!output.stderr.contains("5e5e"), "{output:?}");
 }
 
 #[test]
-fn flags_win_over_the_environment() {
+fn flags_override_environment() {
     let mut command = quorate(&["config", "show", "--origin"]);
     command.args(["--set", "node.name=core9@127.0.0.1", "--dir", "/d"]);
     command.env("QUORATE_NODE__NAME", "core1@127.0.0.1");
     command.env("QUORATE_NODE__ROLES", "core");
-    let ended = end(command, "");
-    assert_eq!((ended.code, ended.stderr.as_str()), (0, ""), "{ended:?}");
+    let output = run_to_exit(command, "");
+    assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
     for line in [
         "name = \"core9@127.0.0.1\"  # --set node.name",
         "roles = [\"core\"]  # env QUORATE_NODE__ROLES",
         "data_dir = \"/d\"  # --set node.data_dir",
     ] {
-        assert!(lines(&ended.stdout).contains(&line), "{line}: {ended:?}");
+        assert!(lines(&output.stdout).contains(&line), "{line}: {output:?}");
     }
-    let plain = run(&["config", "show"]);
-    assert!(!plain.stdout.contains('#'), "{plain:?}");
+    let without_origin = run(&["config", "show"]);
+    assert!(!without_origin.stdout.contains('#'), "{without_origin:?}");
 }
 
 #[test]
-fn examples() {
+fn example_defaults_to_a_valid_single_node_config() {
     let single = run(&["config", "example"]);
     assert_eq!(single.code, 0, "{single:?}");
     for kind in ["core", "replicant", "single"] {
-        let ended = run(&["config", "example", kind]);
-        assert_eq!((ended.code, ended.stderr.as_str()), (0, ""), "{ended:?}");
-        assert_eq!(ended.stdout == single.stdout, kind == "single");
+        let output = run(&["config", "example", kind]);
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+        assert_eq!(output.stdout == single.stdout, kind == "single");
     }
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("q.toml");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let file = temp_dir.path().join("q.toml");
     fs::write(&file, single.stdout).unwrap();
     let file = file.display().to_string();
-    let checked = run(&["config", "check", "-c", &file]);
-    assert_eq!(checked.stdout, "configuration ok\n", "{checked:?}");
+    let check_output = run(&["config", "check", "-c", &file]);
+    assert_eq!(
+        check_output.stdout, "configuration ok\n",
+        "{check_output:?}"
+    );
 }

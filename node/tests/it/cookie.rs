@@ -1,100 +1,115 @@
-//! Joining by a shared secret, without a token.
+//! Tests joining a cluster with a cookie (a secret shared by all nodes) instead of a join token.
 
 use std::fs;
 use std::path::Path;
 
-use crate::common::{Ended, run};
+use crate::common::{CommandOutput, run};
+use crate::support::assertions::{
+    EXIT_CONFIG, EXIT_NOT_ALLOWED, EXIT_USAGE, assert_refused, assert_standalone,
+};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::refused::{CONFIGURATION, NOT_ALLOWED, USAGE, assert_alone, assert_refused};
 
-const COOKIE: &str = "node.cookie=5f2d0c1b9a8e7d6c5b4a39281706f5e4";
-const OTHER: &str = "node.cookie=00112233445566778899aabbccddeeff";
-const HINT: &str = "the same node.cookie and cluster.name on both nodes";
+const COOKIE_SETTING: &str = "node.cookie=5f2d0c1b9a8e7d6c5b4a39281706f5e4";
+const OTHER_COOKIE_SETTING: &str = "node.cookie=00112233445566778899aabbccddeeff";
+const MISMATCH_HINT: &str = "the same node.cookie and cluster.name on both nodes";
 
-fn start(home: &Path, short_name: &str, sets: &[&str]) -> Node {
-    let mut node = Node::new(home, short_name);
-    node.sets.extend(sets.iter().map(|set| (*set).to_owned()));
+fn start_node(base_dir: &Path, short_name: &str, settings: &[&str]) -> Node {
+    let mut node = Node::new(base_dir, short_name);
+    node.settings
+        .extend(settings.iter().map(|setting| (*setting).to_owned()));
     node.start();
-    node.wait_settled();
+    node.wait_until_member();
     node
 }
 
-fn join(node: &Node, host: &Node) -> Ended {
-    node.run(&["node", "join", "--core", &host.core_address()])
+fn join_without_token(node: &Node, target: &Node) -> CommandOutput {
+    node.run_cli(&["node", "join", "--core", &target.core_address()])
 }
 
 #[test]
-fn whoever_knows_it_joins() {
-    let home = tempfile::tempdir().unwrap();
+fn node_with_matching_cookie_joins() {
+    let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster {
-        nodes: vec![start(home.path(), "core1", &[COOKIE])],
+        nodes: vec![start_node(base_dir.path(), "core1", &[COOKIE_SETTING])],
         targets: Default::default(),
     };
-    // The same, from a file that ends its line.
-    let file = home.path().join("cookie");
-    fs::write(&file, COOKIE.replace("node.cookie=", "") + "\n").unwrap();
+    // core3 reads the same cookie from a file with a trailing newline.
+    let file = base_dir.path().join("cookie");
+    fs::write(&file, COOKIE_SETTING.replace("node.cookie=", "") + "\n").unwrap();
     let from_file = format!("node.cookie=file://{}", file.display());
-    for (short_name, cookie) in [("core2", COOKIE), ("core3", &from_file)] {
-        let node = start(home.path(), short_name, &[cookie]);
-        let ended = join(&node, &cluster.nodes[0]);
-        assert_eq!((ended.code, ended.stderr.as_str()), (0, ""), "{ended:?}");
+    for (short_name, cookie) in [("core2", COOKIE_SETTING), ("core3", &from_file)] {
+        let node = start_node(base_dir.path(), short_name, &[cookie]);
+        let output = join_without_token(&node, &cluster.nodes[0]);
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
         cluster.nodes.push(node);
-        cluster.wait_whole();
+        cluster.wait_healthy();
     }
     assert_eq!(cluster.nodes[0].token_ids().unwrap(), Vec::<String>::new());
     for node in &cluster.nodes {
-        assert!(!node.whole_log().contains("5f2d0c1b"), "it is in the log");
+        assert!(
+            !node.full_log().contains("5f2d0c1b"),
+            "the cookie leaked into the log"
+        );
     }
 }
 
 #[test]
-fn whoever_does_not_is_refused() {
-    let home = tempfile::tempdir().unwrap();
-    let host = start(home.path(), "core1", &[COOKIE]);
-    let hostless = start(home.path(), "core5", &[]);
-    let renamed = "cluster.name=other";
-    for (short_name, sets, host) in [
-        ("core2", &[OTHER][..], &host),
-        ("core3", &[COOKIE, renamed], &host),
-        ("core4", &[COOKIE], &hostless),
+fn node_without_matching_cookie_is_refused() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let target = start_node(base_dir.path(), "core1", &[COOKIE_SETTING]);
+    let cookieless = start_node(base_dir.path(), "core5", &[]);
+    let other_cluster_name = "cluster.name=other";
+    for (short_name, settings, target) in [
+        ("core2", &[OTHER_COOKIE_SETTING][..], &target),
+        ("core3", &[COOKIE_SETTING, other_cluster_name], &target),
+        ("core4", &[COOKIE_SETTING], &cookieless),
     ] {
-        let node = start(home.path(), short_name, sets);
-        let ended = join(&node, host);
-        let error = ["that node accepts no cookie, or another one"];
-        assert_refused(&ended, NOT_ALLOWED, &error, HINT);
-        assert_alone(&node);
-        assert_alone(host);
+        let node = start_node(base_dir.path(), short_name, settings);
+        let output = join_without_token(&node, target);
+        let error = ["that node has a different cookie, or none"];
+        assert_refused(&output, EXIT_NOT_ALLOWED, &error, MISMATCH_HINT);
+        assert_standalone(&node);
+        assert_standalone(target);
     }
-    let ended = join(&hostless, &host);
+    let output = join_without_token(&cookieless, &target);
     let error = ["a token is needed, or a cookie"];
-    assert_refused(&ended, USAGE, &error, "quorate token create --role core");
+    assert_refused(
+        &output,
+        EXIT_USAGE,
+        &error,
+        "quorate token create --role core",
+    );
 }
 
 #[test]
-fn a_weak_one_is_refused_where_others_can_try_it() {
-    let home = tempfile::tempdir().unwrap();
+fn weak_cookie_is_refused_unless_bound_to_loopback() {
+    let base_dir = tempfile::tempdir().unwrap();
     for (cookie, error) in [
         ("", "the cookie is empty"),
-        ("changeme", "the cookie is a well-known one"),
+        ("changeme", "the cookie is a well-known value"),
         ("short", "the cookie has 5 bytes, fewer than 16"),
     ] {
         let cookie = format!("node.cookie={cookie}");
-        let open = "transport.bind=0.0.0.0:4370";
+        let public_bind = "transport.bind=0.0.0.0:4370";
         let hint = "openssl rand -hex 32";
-        let checked = run(&["config", "check", "--set", &cookie, "--set", open]);
+        let check_output = run(&["config", "check", "--set", &cookie, "--set", public_bind]);
         let error = [error, "0.0.0.0:4370 is not loopback"];
-        assert_refused(&checked, CONFIGURATION, &error, hint);
+        assert_refused(&check_output, EXIT_CONFIG, &error, hint);
 
-        let mut node = Node::new(home.path(), "core1");
-        node.sets.extend([cookie.clone(), open.to_owned()]);
-        let ended = node.start_in_vain();
-        assert_refused(&ended, CONFIGURATION, &error, hint);
-        assert!(!node.dir.exists(), "it was refused too late");
+        let mut node = Node::new(base_dir.path(), "core1");
+        node.settings
+            .extend([cookie.clone(), public_bind.to_owned()]);
+        let output = node.start_expecting_failure();
+        assert_refused(&output, EXIT_CONFIG, &error, hint);
+        assert!(
+            !node.dir.exists(),
+            "the data directory was created before the check"
+        );
 
-        // On loopback it is for trying things.
-        let local = "transport.bind=127.0.0.1:4370";
-        let checked = run(&["config", "check", "--set", &cookie, "--set", local]);
-        assert_eq!(checked.code, 0, "{checked:?}");
+        // On loopback, a weak cookie is allowed for experiments.
+        let loopback_bind = "transport.bind=127.0.0.1:4370";
+        let check_output = run(&["config", "check", "--set", &cookie, "--set", loopback_bind]);
+        assert_eq!(check_output.code, 0, "{check_output:?}");
     }
 }

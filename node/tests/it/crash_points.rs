@@ -1,47 +1,59 @@
-//! A process that dies at any step of a join or a leave, and comes back, has
-//! joined or has not, has left or has not: nothing is half done.
+//! Crashes a node at each step of a join or leave and restarts it. The membership change must
+//! either complete or not happen at all.
+//!
+//! Crash points are named after the variants of `quorate_core::FaultPoint`.
 
 use quorate_admin::api::{NodeState, Phase};
 
-use crate::common::{end, quorate};
+use crate::common::{quorate, run_to_exit};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::wait::until;
+use crate::support::wait::wait_until;
 
-/// Two nodes: one alone, one that joins it. Whichever is told to dies on the way.
-fn join_with_a_crash(of_joiner: bool, point: &'static str) {
-    let home = tempfile::tempdir().unwrap();
-    let mut target = Node::alone(home.path(), "core1");
-    let mut joiner = Node::alone(home.path(), "core2");
-    let victim = if of_joiner { &mut joiner } else { &mut target };
+/// Joins one node to a single-node cluster. The joiner (if `crash_joiner`) or the admitting core
+/// crashes at `point` and is restarted; the join must still complete.
+fn join_with_crash(crash_joiner: bool, point: &'static str) {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut target = Node::start_standalone(base_dir.path(), "core1");
+    let mut joiner = Node::start_standalone(base_dir.path(), "core2");
+    let victim = if crash_joiner {
+        &mut joiner
+    } else {
+        &mut target
+    };
     victim.terminate();
     victim.crash_at = Some(point);
     victim.start();
-    victim.wait_settled();
-    let token = target.core_token();
+    victim.wait_until_member();
+    let token = target.create_core_token();
     let mut join = quorate(&["node", "join", "--core", &target.core_address()]);
     join.arg("--token").arg(token).arg("--dir").arg(&joiner.dir);
-    // It asks until it is answered, by whichever process runs then.
-    let asked = std::thread::spawn(move || end(join, ""));
-    let victim = if of_joiner { &mut joiner } else { &mut target };
-    victim.wait_dead();
+    // Run the command in the background, because it keeps waiting across the crash and restart.
+    let join_thread = std::thread::spawn(move || run_to_exit(join, ""));
+    let victim = if crash_joiner {
+        &mut joiner
+    } else {
+        &mut target
+    };
+    victim.wait_for_exit();
     victim.crash_at = None;
     victim.start();
-    asked.join().unwrap();
+    join_thread.join().unwrap();
     let mut cluster = Cluster {
         nodes: vec![target, joiner],
         targets: Default::default(),
     };
-    let status = cluster.wait_whole();
+    let status = cluster.wait_healthy();
     assert_eq!(status.nodes.len(), 2, "{point}: {status:?}");
     assert_eq!(status.quorum.voters, 2, "{point}: {status:?}");
 }
 
-/// Of three nodes the leader leaves, or another; whoever comes to the point dies.
-fn leave_with_a_crash(of_leader: bool, point: &'static str) {
-    let home = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::form(home.path(), 3);
-    // All of them: who leads after the restart is open.
+/// The leader (if `leader_leaves`) or a follower leaves a three-node cluster. Whichever node
+/// reaches `point` crashes and is restarted.
+fn leave_with_crash(leader_leaves: bool, point: &'static str) {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::form(base_dir.path(), 3);
+    // Set the crash point on every node, since any of them may lead after the restart.
     for node in &mut cluster.nodes {
         node.crash_at = Some(point);
     }
@@ -51,33 +63,33 @@ fn leave_with_a_crash(of_leader: bool, point: &'static str) {
     for node in &mut cluster.nodes {
         node.start();
     }
-    cluster.wait_whole();
-    let leaving = if of_leader {
-        cluster.leader()
+    cluster.wait_healthy();
+    let leaver_index = if leader_leaves {
+        cluster.leader_index()
     } else {
-        cluster.follower()
+        cluster.follower_index()
     };
-    let leaver_name = cluster.nodes[leaving].name.clone();
-    cluster.nodes[leaving].run(&["node", "leave"]);
-    until("somebody dies at the crash point", || {
-        let dead = cluster
+    let leaver_name = cluster.nodes[leaver_index].name.clone();
+    cluster.nodes[leaver_index].run_cli(&["node", "leave"]);
+    wait_until("a node exits at the crash point", || {
+        let exited = cluster
             .nodes
             .iter_mut()
             .find_map(|node| (!node.is_running()).then_some(()));
-        dead.ok_or_else(|| String::from("all run"))
+        exited.ok_or_else(|| String::from("all nodes are still running"))
     });
     for node in &mut cluster.nodes {
         node.crash_at = None;
         if !node.is_running() {
-            node.wait_dead();
+            node.wait_for_exit();
             node.start();
         } else {
             node.terminate();
             node.start();
         }
     }
-    until("everybody agrees on who is in", || {
-        let mut said = Vec::new();
+    wait_until("all nodes agree on the membership", || {
+        let mut member_counts = Vec::new();
         for node in &cluster.nodes {
             let status = node.status()?;
             if node.name == leaver_name && status.this_node.phase != Phase::Member {
@@ -86,87 +98,87 @@ fn leave_with_a_crash(of_leader: bool, point: &'static str) {
                     phase => return Err(format!("{} is {phase:?}", node.name)),
                 }
             }
-            let down = status.nodes.iter().any(|node| {
+            let has_unsettled_member = status.nodes.iter().any(|node| {
                 matches!(
                     node.state,
                     NodeState::Down | NodeState::Learner | NodeState::Candidate
                 )
             });
-            if status.stale || down || status.leader.is_none() {
+            if status.stale || has_unsettled_member || status.leader.is_none() {
                 return Err(format!("{status:?}"));
             }
             if status.nodes.len() != status.quorum.voters as usize {
                 return Err(format!("{status:?}"));
             }
-            said.push(status.nodes.len());
+            member_counts.push(status.nodes.len());
         }
-        // Either all three are in it, or the two that did not leave.
-        let is_agreed = said == [3, 3, 3] || said == [2, 2];
-        is_agreed.then_some(()).ok_or(format!("{said:?}"))
+        // Either the leave did not happen, or the two remaining nodes agree that it did.
+        let is_agreed = member_counts == [3, 3, 3] || member_counts == [2, 2];
+        is_agreed.then_some(()).ok_or(format!("{member_counts:?}"))
     });
 }
 
 #[test]
 fn joiner_crashes_at_join_intended() {
-    join_with_a_crash(true, "JoinIntended");
+    join_with_crash(true, "JoinIntended");
 }
 
 #[test]
 fn joiner_crashes_at_join_admitted() {
-    join_with_a_crash(true, "JoinAdmitted");
+    join_with_crash(true, "JoinAdmitted");
 }
 
 #[test]
 fn joiner_crashes_at_join_store_made() {
-    join_with_a_crash(true, "JoinStoreMade");
+    join_with_crash(true, "JoinStoreMade");
 }
 
 #[test]
 fn joiner_crashes_at_join_switched() {
-    join_with_a_crash(true, "JoinSwitched");
+    join_with_crash(true, "JoinSwitched");
 }
 
 #[test]
 fn joiner_crashes_at_join_announced() {
-    join_with_a_crash(true, "JoinAnnounced");
+    join_with_crash(true, "JoinAnnounced");
 }
 
 #[test]
 fn joiner_crashes_at_join_voting() {
-    join_with_a_crash(true, "JoinVoting");
+    join_with_crash(true, "JoinVoting");
 }
 
 #[test]
 fn admitting_core_crashes_at_admit_proposing() {
-    join_with_a_crash(false, "AdmitProposing");
+    join_with_crash(false, "AdmitProposing");
 }
 
 #[test]
 fn admitting_core_crashes_at_admit_committed() {
-    join_with_a_crash(false, "AdmitCommitted");
+    join_with_crash(false, "AdmitCommitted");
 }
 
 #[test]
-fn admitting_core_crashes_at_tier_changed() {
-    join_with_a_crash(false, "TierChanged");
+fn admitting_core_crashes_at_raft_membership_changed() {
+    join_with_crash(false, "RaftMembershipChanged");
 }
 
 #[test]
 fn leaving_leader_crashes_at_leave_handed_over() {
-    leave_with_a_crash(true, "LeaveHandedOver");
+    leave_with_crash(true, "LeaveHandedOver");
 }
 
 #[test]
 fn leaving_leader_crashes_at_leave_removed() {
-    leave_with_a_crash(true, "LeaveRemoved");
+    leave_with_crash(true, "LeaveRemoved");
 }
 
 #[test]
 fn leader_of_leaving_follower_crashes_at_leave_marked() {
-    leave_with_a_crash(false, "LeaveMarked");
+    leave_with_crash(false, "LeaveMarked");
 }
 
 #[test]
-fn leader_of_leaving_follower_crashes_at_tier_changed() {
-    leave_with_a_crash(false, "TierChanged");
+fn leader_of_leaving_follower_crashes_at_raft_membership_changed() {
+    leave_with_crash(false, "RaftMembershipChanged");
 }

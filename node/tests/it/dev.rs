@@ -1,4 +1,5 @@
-//! `quorate dev`: a cluster in one command, and nothing left of it.
+//! Tests `quorate dev`, which starts a local cluster with one command and must leave no processes
+//! or temporary files behind.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -11,10 +12,10 @@ use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::common::{Ended, end, quorate, run};
+use crate::common::{CommandOutput, quorate, run, run_to_exit};
 use crate::support::ports::free_port;
 use crate::support::signal;
-use crate::support::wait::until;
+use crate::support::wait::wait_until;
 
 /// Serializes, across processes, the tests in which `quorate dev` chooses its own ports.
 fn lock_default_ports() -> File {
@@ -27,8 +28,9 @@ fn lock_default_ports() -> File {
     file
 }
 
-/// A directory for `--dir` whose plan assigns reserved ports to `cores` cores and one replicant.
-fn planned(cores: usize) -> TempDir {
+/// Creates a directory for `--dir` whose `dev.json` assigns free ports to `cores` cores and one
+/// replicant.
+fn dir_with_port_plan(cores: usize) -> TempDir {
     let node = |name: &str| json!({"name": name, "transport_port": free_port(), "admin_port": free_port()});
     let cores: Vec<_> = (1..=cores)
         .map(|number| node(&format!("core{number}")))
@@ -36,64 +38,66 @@ fn planned(cores: usize) -> TempDir {
     let mut replicant = node("rep1");
     replicant["mqtt_port"] = free_port().into();
     let plan = json!({"cores": cores, "replicants": [replicant]});
-    let home = tempfile::tempdir().unwrap();
-    std::fs::write(home.path().join("dev.json"), plan.to_string()).unwrap();
-    home
+    let base_dir = tempfile::tempdir().unwrap();
+    std::fs::write(base_dir.path().join("dev.json"), plan.to_string()).unwrap();
+    base_dir
 }
 
-fn path(home: &TempDir) -> &str {
-    home.path().to_str().unwrap()
+fn path_str(base_dir: &TempDir) -> &str {
+    base_dir.path().to_str().unwrap()
 }
 
-struct Dev {
-    /// None when it has ended.
+/// A running `quorate dev` command.
+struct DevProcess {
+    /// `None` once the process has been stopped.
     child: Option<Child>,
     stdout: BufReader<std::process::ChildStdout>,
-    /// What it prints until it is up.
-    text: String,
-    /// Where it makes temporary directories.
-    temporary: TempDir,
+    /// What the command printed during startup: the node table and suggested commands.
+    banner: String,
+    /// The process's `TMPDIR`.
+    tmp_dir: TempDir,
 }
 
-/// A row of the table.
+/// A row of the node table that `quorate dev` prints.
 #[derive(Debug)]
-struct Row {
+struct NodeRow {
     name: String,
     pid: u32,
     transport: SocketAddr,
     dir: PathBuf,
 }
 
-impl Dev {
+impl DevProcess {
+    /// Starts `quorate dev` and waits until it reports that the cluster is up.
     fn start(arguments: &[&str]) -> Self {
-        let temporary = tempfile::tempdir().unwrap();
+        let tmp_dir = tempfile::tempdir().unwrap();
         let mut command = quorate(&["dev"]);
-        command.args(arguments).env("TMPDIR", temporary.path());
-        // What belongs to one node must not reach all of them.
+        command.args(arguments).env("TMPDIR", tmp_dir.path());
+        // `quorate dev` must not pass this node-specific variable on to its nodes.
         command.env("QUORATE_NODE__NAME", "other@127.0.0.1");
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let mut stdout = BufReader::new(child.stdout.take().unwrap());
-        let mut text = String::new();
-        while !text.contains("Ctrl-C stops it all.") {
-            if stdout.read_line(&mut text).unwrap() == 0 {
+        let mut banner = String::new();
+        while !banner.contains("Press Ctrl-C to stop the cluster.") {
+            if stdout.read_line(&mut banner).unwrap() == 0 {
                 let output = child.wait_with_output().unwrap();
-                panic!("{text}\n{output:?}");
+                panic!("{banner}\n{output:?}");
             }
         }
         Self {
             child: Some(child),
             stdout,
-            text,
-            temporary,
+            banner,
+            tmp_dir,
         }
     }
 
-    fn rows(&self) -> Vec<Row> {
-        let mut lines = self.text.lines();
-        let head: Vec<_> = lines.next().unwrap().split_whitespace().collect();
+    fn rows(&self) -> Vec<NodeRow> {
+        let mut lines = self.banner.lines();
+        let header: Vec<_> = lines.next().unwrap().split_whitespace().collect();
         assert_eq!(
-            head,
+            header,
             [
                 "NODE", "ROLE", "PID", "MQTT", "CLUSTER", "(udp)", "ADMIN", "DATA"
             ]
@@ -102,7 +106,7 @@ impl Dev {
             let cells: Vec<_> = line.split_whitespace().collect();
             assert_eq!(cells.len(), 7, "{line}");
             assert_eq!(cells[1] == "core", cells[3] == "-", "{line}");
-            Row {
+            NodeRow {
                 name: cells[0].to_owned(),
                 pid: cells[2].parse().unwrap(),
                 transport: cells[4].parse().unwrap(),
@@ -112,9 +116,9 @@ impl Dev {
         rows.collect()
     }
 
-    /// The commands that it proposes.
-    fn commands(&self) -> Vec<&str> {
-        let lines = self.text.lines();
+    /// The example commands in the banner, which are its indented lines.
+    fn suggested_commands(&self) -> Vec<&str> {
+        let lines = self.banner.lines();
         lines.filter_map(|line| line.strip_prefix("  ")).collect()
     }
 
@@ -125,29 +129,30 @@ impl Dev {
         }
     }
 
-    /// Ctrl-C, and the rest of what it says.
+    /// Sends SIGINT (Ctrl-C) and checks that no temporary files remain. Returns the exit status and
+    /// stderr.
     fn interrupt(mut self) -> (ExitStatus, String) {
         let child = self.child.take().unwrap();
         signal(child.id(), Signal::INT);
         let mut stdout = String::new();
         self.stdout.read_to_string(&mut stdout).unwrap();
         let output = child.wait_with_output().unwrap();
-        let left: Vec<_> = std::fs::read_dir(self.temporary.path())
+        let leftovers: Vec<_> = std::fs::read_dir(self.tmp_dir.path())
             .unwrap()
             .map(|entry| entry.unwrap().path())
             .collect();
-        assert!(left.is_empty(), "{left:?}");
+        assert!(leftovers.is_empty(), "{leftovers:?}");
         let stderr = String::from_utf8(output.stderr).unwrap();
         // Another broker on this machine may be listening on 1883.
         let lines = stderr
             .split_inclusive('\n')
-            .filter(|line| !line.contains("has the MQTT port"));
+            .filter(|line| !line.contains("uses MQTT port"));
         (output.status, lines.collect())
     }
 }
 
-impl Drop for Dev {
-    /// A test that fails leaves no cluster behind.
+impl Drop for DevProcess {
+    /// Kills the process, so that a failing test leaves no cluster running.
     fn drop(&mut self) {
         self.kill();
     }
@@ -156,44 +161,45 @@ impl Drop for Dev {
 fn status(dir: &Path) -> ClusterStatus {
     let mut command = quorate(&["cluster", "status", "--json", "--dir"]);
     command.arg(dir);
-    let ended = end(command, "");
-    assert_eq!(ended.code, 0, "{ended:?}");
-    serde_json::from_str(&ended.stdout).unwrap()
+    let output = run_to_exit(command, "");
+    assert_eq!(output.code, 0, "{output:?}");
+    serde_json::from_str(&output.stdout).unwrap()
 }
 
-/// A process that nobody has waited for still has its id, but no socket.
-fn assert_gone(rows: &[Row]) {
+/// Waits until the nodes have released their UDP ports. Checking PIDs would not work, because an
+/// unreaped process keeps its PID.
+fn assert_nodes_exited(rows: &[NodeRow]) {
     for row in rows {
-        until(&format!("{} is gone", row.name), || {
+        wait_until(&format!("{} has exited", row.name), || {
             UdpSocket::bind(row.transport).map_err(|error| error.to_string())
         });
     }
 }
 
-fn shell(line: &str) -> Ended {
+fn run_shell(line: &str) -> CommandOutput {
     let mut command = Command::new("sh");
     command.args(["-c", line]);
-    end(command, "")
+    run_to_exit(command, "")
 }
 
 #[test]
-fn it_comes_up_and_goes_without_a_trace() {
+fn starts_a_cluster_and_cleans_up_on_interrupt() {
     let _ports = lock_default_ports();
     for (arguments, names) in [
         (&[][..], &["core1", "core2", "core3", "rep1", "rep2"][..]),
         (&["--replicants", "0"], &["core1", "core2", "core3"]),
     ] {
-        comes_and_goes(arguments, names);
+        check_start_and_cleanup(arguments, names);
     }
 }
 
-fn comes_and_goes(arguments: &[&str], expected: &[&str]) {
-    let dev = Dev::start(arguments);
+fn check_start_and_cleanup(arguments: &[&str], expected_names: &[&str]) {
+    let dev = DevProcess::start(arguments);
     let rows = dev.rows();
     let names = rows.iter().map(|row| row.name.split('@').next().unwrap());
-    assert_eq!(names.collect::<Vec<_>>(), expected);
+    assert_eq!(names.collect::<Vec<_>>(), expected_names);
     for row in &rows {
-        until("all cores respond", || {
+        wait_until("all cores respond", || {
             let status = status(&row.dir);
             assert_eq!(status.this_node.name, row.name);
             assert_eq!(status.quorum.voters, 3);
@@ -202,21 +208,24 @@ fn comes_and_goes(arguments: &[&str], expected: &[&str]) {
                 .ok_or(format!("{status:?}"))
         });
     }
-    let commands = dev.commands();
+    let commands = dev.suggested_commands();
     assert_eq!(commands.len(), 3, "{commands:?}");
     for command in commands {
-        let ended = shell(command);
-        let mut told = ended.stderr.lines();
-        assert!(told.all(|line| line.starts_with("note: ")), "{ended:?}");
-        assert_eq!(ended.code, 0, "{ended:?}");
+        let output = run_shell(command);
+        let mut stderr_lines = output.stderr.lines();
+        assert!(
+            stderr_lines.all(|line| line.starts_with("note: ")),
+            "{output:?}"
+        );
+        assert_eq!(output.code, 0, "{output:?}");
     }
-    let (ended, stderr) = dev.interrupt();
-    assert!(ended.success(), "{ended}: {stderr}");
-    // The last command made the last node leave, and nothing else is told.
+    let (exit_status, stderr) = dev.interrupt();
+    assert!(exit_status.success(), "{exit_status}: {stderr}");
+    // The last suggested command removes a node from the cluster; nothing else may be reported.
     for line in stderr.lines() {
         assert!(line.contains("was removed from"), "{stderr}");
     }
-    assert_gone(&rows);
+    assert_nodes_exited(&rows);
     for row in &rows {
         let pid = rustix::process::Pid::from_raw(row.pid as i32).unwrap();
         assert!(rustix::process::test_kill_process(pid).is_err(), "{row:?}");
@@ -224,115 +233,133 @@ fn comes_and_goes(arguments: &[&str], expected: &[&str]) {
 }
 
 #[test]
-fn its_nodes_do_not_outlive_it() {
-    let home = planned(2);
-    let mut dev = Dev::start(&["--dir", path(&home)]);
+fn nodes_exit_when_dev_is_killed() {
+    let base_dir = dir_with_port_plan(2);
+    let mut dev = DevProcess::start(&["--dir", path_str(&base_dir)]);
     let rows = dev.rows();
     assert_eq!(rows.len(), 3);
     dev.kill();
-    assert_gone(&rows);
+    assert_nodes_exited(&rows);
 }
 
 #[test]
-fn a_node_that_dies_is_told_of_and_not_restarted() {
-    let home = planned(3);
-    let dev = Dev::start(&["--dir", path(&home)]);
+fn dead_node_is_reported_and_not_restarted() {
+    let base_dir = dir_with_port_plan(3);
+    let dev = DevProcess::start(&["--dir", path_str(&base_dir)]);
     let rows = dev.rows();
     signal(rows[1].pid, Signal::KILL);
     let pid = rustix::process::Pid::from_raw(rows[1].pid as i32).unwrap();
-    until("the process is reaped", || {
-        let is_gone = rustix::process::test_kill_process(pid).is_err();
-        is_gone.then_some(()).ok_or("it exists".to_owned())
+    wait_until("the process is reaped", || {
+        let is_reaped = rustix::process::test_kill_process(pid).is_err();
+        is_reaped
+            .then_some(())
+            .ok_or("the process still exists".to_owned())
     });
-    until("the others notice", || {
+    wait_until("the other cores notice the failure", || {
         let status = status(&rows[0].dir);
         (status.quorum.alive == 2)
             .then_some(())
             .ok_or(format!("{status:?}"))
     });
-    let (ended, stderr) = dev.interrupt();
-    assert!(ended.success(), "{ended}: {stderr}");
-    let told = "warning: core2@127.0.0.1 has ended: signal: 9 (SIGKILL)";
-    assert!(stderr.contains(told), "{stderr}");
-    assert_gone(&rows);
+    let (exit_status, stderr) = dev.interrupt();
+    assert!(exit_status.success(), "{exit_status}: {stderr}");
+    let expected_error = "warning: core2@127.0.0.1 exited: signal: 9 (SIGKILL)";
+    assert!(stderr.contains(expected_error), "{stderr}");
+    assert_nodes_exited(&rows);
 }
 
 #[test]
-fn a_kept_cluster_comes_back_and_grows() {
+fn cluster_in_explicit_dir_restarts_and_grows() {
     let _ports = lock_default_ports();
-    let home = tempfile::tempdir().unwrap();
-    let dir = home.path().join("kept here").display().to_string();
+    let base_dir = tempfile::tempdir().unwrap();
+    let dir = base_dir.path().join("with space").display().to_string();
     let mut cluster_id = None;
     for (arguments, size) in [(&["--cores", "1"][..], 1), (&["--cores", "3"], 3), (&[], 3)] {
-        let dev = Dev::start(&[&["--dir", &dir], arguments].concat());
-        // The path has a blank, so the table can't be split at them.
-        let status = status(&home.path().join("kept here/core1"));
+        let dev = DevProcess::start(&[&["--dir", &dir], arguments].concat());
+        // The path contains a space, so `rows` cannot parse the table.
+        let status = status(&base_dir.path().join("with space/core1"));
         assert_eq!(status.quorum.voters, size, "{status:?}");
-        let before = cluster_id.replace(status.cluster_id.clone());
-        assert!(before.is_none_or(|before| before == status.cluster_id));
-        for command in dev.commands().iter().take(2) {
-            assert_eq!(shell(command).code, 0, "{command}");
+        let previous_id = cluster_id.replace(status.cluster_id.clone());
+        assert!(previous_id.is_none_or(|previous_id| previous_id == status.cluster_id));
+        for command in dev.suggested_commands().iter().take(2) {
+            assert_eq!(run_shell(command).code, 0, "{command}");
         }
-        let second = run(&["dev", "--dir", &dir]);
-        assert_eq!(second.code, 75, "{second:?}");
+        let second_instance = run(&["dev", "--dir", &dir]);
+        assert_eq!(second_instance.code, 75, "{second_instance:?}");
         assert!(
-            second.stderr.contains("another `quorate dev`"),
-            "{second:?}"
+            second_instance.stderr.contains("another `quorate dev`"),
+            "{second_instance:?}"
         );
-        let (ended, stderr) = dev.interrupt();
-        assert!(ended.success(), "{ended}: {stderr}");
+        let (exit_status, stderr) = dev.interrupt();
+        assert!(exit_status.success(), "{exit_status}: {stderr}");
         assert_eq!(stderr, "");
     }
-    let fewer = run(&["dev", "--dir", &dir, "--cores", "1"]);
-    assert_eq!(fewer.code, 64, "{fewer:?}");
-    assert!(fewer.stderr.contains("has 3 cores"), "{fewer:?}");
-    assert!(fewer.stderr.contains("hint: write --cores 3"), "{fewer:?}");
+    let with_fewer_cores = run(&["dev", "--dir", &dir, "--cores", "1"]);
+    assert_eq!(with_fewer_cores.code, 64, "{with_fewer_cores:?}");
+    assert!(
+        with_fewer_cores.stderr.contains("has 3 cores"),
+        "{with_fewer_cores:?}"
+    );
+    assert!(
+        with_fewer_cores.stderr.contains("hint: use --cores 3"),
+        "{with_fewer_cores:?}"
+    );
 }
 
 #[test]
-fn all_nodes_can_be_told_something() {
-    let home = planned(1);
-    let dev = Dev::start(&["--dir", path(&home), "--set", "log.level=debug"]);
+fn set_flag_is_validated_and_passed_to_nodes() {
+    let base_dir = dir_with_port_plan(1);
+    let dev = DevProcess::start(&["--dir", path_str(&base_dir), "--set", "log.level=debug"]);
     let rep1 = &dev.rows()[1].dir;
     let log = std::fs::read_to_string(rep1.join("node.log")).unwrap();
     assert!(log.contains("DEBUG"), "{log}");
     drop(dev);
-    let home = planned(1);
-    for (set, told) in [
-        ("node.name=a@b", "gives each node its own"),
+    let base_dir = dir_with_port_plan(1);
+    for (setting, expected_error) in [
+        ("node.name=a@b", "sets this key for each node"),
         ("mqtt.max_qos=7", "mqtt.max_qos"),
         ("mqtt.nothing=1", "mqtt.nothing"),
     ] {
-        let ended = run(&["dev", "--dir", path(&home), "--set", set]);
-        assert!([64, 78].contains(&ended.code), "{ended:?}");
-        assert!(ended.stderr.contains(told), "{ended:?}");
+        let output = run(&["dev", "--dir", path_str(&base_dir), "--set", setting]);
+        assert!([64, 78].contains(&output.code), "{output:?}");
+        assert!(output.stderr.contains(expected_error), "{output:?}");
     }
 }
 
 #[test]
-fn a_node_that_can_not_start_ends_it_all() {
-    let home = planned(2);
-    let dir = home.path().display().to_string();
-    let (ended, _) = Dev::start(&["--cores", "2", "--dir", &dir]).interrupt();
-    assert!(ended.success());
-    // The ports of a kept cluster stay; somebody else has one of them now.
-    let plan = std::fs::read_to_string(home.path().join("dev.json")).unwrap();
+fn dev_fails_if_a_node_cannot_start() {
+    let base_dir = dir_with_port_plan(2);
+    let dir = base_dir.path().display().to_string();
+    let (exit_status, _) = DevProcess::start(&["--cores", "2", "--dir", &dir]).interrupt();
+    assert!(exit_status.success());
+    // A cluster reuses its ports on restart, so occupy one of them.
+    let plan = std::fs::read_to_string(base_dir.path().join("dev.json")).unwrap();
     let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
     let port = plan["cores"][1]["transport_port"].as_u64().unwrap() as u16;
-    let busy = UdpSocket::bind(("127.0.0.1", port)).unwrap();
-    let ended = run(&["dev", "--dir", &dir]);
-    let told = format!("error: core2@127.0.0.1 cannot have 127.0.0.1:{port} again: ");
-    assert_ended(&ended, 69, &told, "hint: stop who has it");
-    drop(busy);
+    let occupied_socket = UdpSocket::bind(("127.0.0.1", port)).unwrap();
+    let output = run(&["dev", "--dir", &dir]);
+    let expected_error =
+        format!("error: core2@127.0.0.1 cannot reuse its address 127.0.0.1:{port}: ");
+    assert_failed(
+        &output,
+        69,
+        &expected_error,
+        "hint: stop the process that uses it",
+    );
+    drop(occupied_socket);
 
-    std::fs::write(home.path().join("core2/identity"), "nobody").unwrap();
-    let ended = run(&["dev", "--dir", &dir]);
-    let told = "error: core2@127.0.0.1 did not start: could not read ";
-    assert_ended(&ended, 78, told, "hint: check the disk");
+    std::fs::write(base_dir.path().join("core2/identity"), "nobody").unwrap();
+    let output = run(&["dev", "--dir", &dir]);
+    let expected_error = "error: core2@127.0.0.1 did not start: could not read ";
+    assert_failed(&output, 78, expected_error, "hint: check the disk");
 }
 
-fn assert_ended(ended: &Ended, code: i32, told: &str, hint: &str) {
-    assert_eq!((ended.code, ended.stdout.as_str()), (code, ""), "{ended:?}");
-    assert!(ended.stderr.contains(told), "{ended:?}");
-    assert!(ended.stderr.contains(hint), "{ended:?}");
+fn assert_failed(output: &CommandOutput, code: i32, expected_error: &str, hint: &str) {
+    assert_eq!(
+        (output.code, output.stdout.as_str()),
+        (code, ""),
+        "{output:?}"
+    );
+    assert!(output.stderr.contains(expected_error), "{output:?}");
+    assert!(output.stderr.contains(hint), "{output:?}");
 }

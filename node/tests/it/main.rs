@@ -1,32 +1,36 @@
-//! Integration tests, linked as one binary.
+//! Process-level tests of the `quorate` binary, linked as one test executable.
+//!
+//! Each module covers one subject. Shared code is in `support` (real node processes and clusters),
+//! `common` (running CLI commands, and a scripted admin API server) and `client` (a blocking MQTT
+//! client, shared with the broker's tests).
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
+mod abuse;
+mod bootstrap;
+mod ca_rotation;
 #[path = "../../../broker/tests/it/support/client.rs"]
 #[allow(dead_code)]
 mod client;
 mod client_commands;
-mod client_count;
 mod clients;
 mod cluster;
-mod commands;
+mod cluster_commands;
 mod common;
 mod config;
+mod connector;
 mod cookie;
 mod corruption;
 mod crash_points;
 mod data_dir;
 mod dev;
+mod external_ca;
 mod fleet;
-mod hostile;
-mod malice;
-mod own_pki;
+mod monitoring;
 mod packet_order;
 mod quic_listener;
 mod refusals;
-mod rotation;
 mod support;
-mod tiers;
-mod together;
+mod two_tier;
+mod udp_attacks;
 mod usage;
-mod way;

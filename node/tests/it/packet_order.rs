@@ -1,4 +1,5 @@
-//! A client's packets take effect in the order it sent them, on real processes.
+//! Checks, on real node processes, that a client's packets take effect in the order in which it
+//! sent them.
 
 use std::net::SocketAddr;
 
@@ -6,11 +7,11 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use crate::client::{Client, id, message};
+use crate::client::{Client, message, to_packet_id};
 use crate::support::node::Node;
 use crate::support::ports::free_port;
-use crate::support::wait::until;
-use crate::tiers::fixture::{Tiers, client};
+use crate::support::wait::wait_until;
+use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
 
 const ROUNDS: u16 = 20;
 
@@ -18,82 +19,86 @@ const ROUNDS: u16 = 20;
 fn request_and_reply(requester: &mut Client, responder: &mut Client) {
     responder.subscribe_to("request", QoS::AtMostOnce);
     for round in 0..ROUNDS {
-        let reply = format!("reply/{round}");
-        let options = SubscriptionOptions::of_qos(QoS::AtLeastOnce);
-        requester.ask_for(1, &[(reply.as_str(), options)]);
+        let reply_topic = format!("reply/{round}");
+        let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+        requester.send_subscribe(1, &[(reply_topic.as_str(), options)]);
         requester.publish(&message("request", QoS::AtMostOnce, b"question"));
         responder.expect_message("request", b"question");
-        responder.publish(&message(&reply, QoS::AtLeastOnce, b"answer"));
+        responder.publish(&message(&reply_topic, QoS::AtLeastOnce, b"answer"));
         assert!(matches!(requester.receive().packet(), Packet::SubAck(_)));
-        requester.take_message(&reply, b"answer");
+        requester.expect_and_ack(&reply_topic, b"answer");
     }
 }
 
 #[test]
 fn pipelined_request_gets_reply_from_another_node() {
-    let home = tempfile::tempdir().unwrap();
-    let tiers = Tiers::start(home.path(), 1, 2);
-    let mut requester = client(tiers.address(0), "requester");
-    request_and_reply(&mut requester, &mut client(tiers.address(1), "responder"));
+    let base_dir = tempfile::tempdir().unwrap();
+    let cluster = TwoTierCluster::start(base_dir.path(), 1, 2);
+    let mut requester = connect_v5(cluster.address(0), "requester");
+    request_and_reply(
+        &mut requester,
+        &mut connect_v5(cluster.address(1), "responder"),
+    );
 }
 
 #[test]
 fn pipelined_request_gets_reply_with_persistent_session_on_one_node() {
-    let home = tempfile::tempdir().unwrap();
+    let base_dir = tempfile::tempdir().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let mut node = Node::new(home.path(), "single");
-    node.sets = vec![format!("listeners.tcp.default.bind={address}")];
+    let mut node = Node::new(base_dir.path(), "single");
+    node.settings = vec![format!("listeners.tcp.default.bind={address}")];
     node.start();
-    node.wait_settled();
+    node.wait_until_member();
     let mut connect = Connect::new(Version::V5, "requester");
     connect.session_expiry_s = Some(60);
-    let mut requester = until("the node accepts clients", || {
+    let mut requester = wait_until("the node accepts clients", || {
         std::net::TcpStream::connect(address).map_err(|error| error.to_string())?;
         let mut requester = Client::open(address, Version::V5);
-        match requester.ask_to_be_let_in(&connect) {
+        match requester.try_connect(&connect) {
             0 => Ok(requester),
             code => Err(format!("CONNACK {code:#x}")),
         }
     });
-    request_and_reply(&mut requester, &mut client(address, "responder"));
+    request_and_reply(&mut requester, &mut connect_v5(address, "responder"));
 }
 
 #[test]
 fn pubacks_follow_publish_order() {
-    let home = tempfile::tempdir().unwrap();
-    let tiers = Tiers::start(home.path(), 1, 2);
-    let mut subscriber = client(tiers.address(1), "subscriber");
+    let base_dir = tempfile::tempdir().unwrap();
+    let cluster = TwoTierCluster::start(base_dir.path(), 1, 2);
+    let mut subscriber = connect_v5(cluster.address(1), "subscriber");
     subscriber.subscribe_to("remote", QoS::AtLeastOnce);
-    let mut publisher = client(tiers.address(0), "publisher");
-    // These complete after a commit, after a round trip to the other node, and at once.
+    let mut publisher = connect_v5(cluster.address(0), "publisher");
+    // These complete, respectively, after a Raft commit, after a round trip to the other node, and
+    // at once.
     let topics = ["retained", "remote", "unmatched"];
     for (number, topic) in (1..=ROUNDS).zip(topics.into_iter().cycle()) {
         publisher.send(&Packet::Publish(Publish {
             retain: topic == "retained",
-            packet_id: Some(id(number)),
+            packet_id: Some(to_packet_id(number)),
             ..message(topic, QoS::AtLeastOnce, b"x")
         }));
     }
     for number in 1..=ROUNDS {
         match publisher.receive().packet() {
-            Packet::PubAck(ack) => assert_eq!(ack.packet_id, id(number)),
-            other => panic!("{other:?} instead of a PUBACK"),
+            Packet::PubAck(ack) => assert_eq!(ack.packet_id, to_packet_id(number)),
+            other => panic!("expected a PUBACK, got {other:?}"),
         }
     }
 }
 
 #[test]
 fn unsubscribe_does_not_overtake_own_publish_in_a_persistent_session() {
-    let home = tempfile::tempdir().unwrap();
-    let tiers = Tiers::start(home.path(), 1, 1);
-    let mut client = Client::open(tiers.address(0), Version::V5);
+    let base_dir = tempfile::tempdir().unwrap();
+    let cluster = TwoTierCluster::start(base_dir.path(), 1, 1);
+    let mut client = Client::open(cluster.address(0), Version::V5);
     let mut connect = Connect::new(Version::V5, "echo");
     connect.session_expiry_s = Some(60);
     client.connect(&connect);
     for round in 0..20 {
         client.subscribe_to("t", QoS::AtLeastOnce);
         client.send(&Packet::Publish(message("t", QoS::AtLeastOnce, b"x")));
-        client.ask_to_unsubscribe(&["t"]);
+        client.send_unsubscribe(&["t"]);
         let mut deliveries = 0;
         loop {
             match client.receive().packet() {

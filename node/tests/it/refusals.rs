@@ -1,4 +1,5 @@
-//! What a node refuses, in which words, and with which exit code.
+//! Tests the error message, hint and exit code of each start, join or leave that a real node must
+//! refuse, and that a refused command leaves the membership unchanged.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::time::Duration;
@@ -6,423 +7,440 @@ use std::time::Duration;
 use quorate_admin::api::TokenRole;
 use tempfile::TempDir;
 
-use crate::common::{end, quorate};
+use crate::common::{quorate, run_to_exit};
+use crate::support::assertions::{
+    EXIT_CONFIG, EXIT_NOT_ALLOWED, EXIT_TRY_AGAIN, EXIT_UNAVAILABLE, EXIT_USAGE, assert_refused,
+    assert_standalone,
+};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::ports::free_port;
-use crate::support::refused::{
-    CONFIGURATION, NOT_ALLOWED, TRY_AGAIN, UNAVAILABLE, USAGE, assert_alone, assert_refused,
-};
-use crate::support::replicant::Replicant;
-use crate::support::wait::until;
+use crate::support::stub_replicant::StubReplicant;
+use crate::support::wait::wait_until;
 
-fn home() -> TempDir {
+fn temp_dir() -> TempDir {
     tempfile::tempdir().unwrap()
 }
 
 #[test]
-fn joining_without_a_core() {
-    let home = home();
-    let node = Node::alone(home.path(), "core1");
-    let ended = node.run(&["node", "join"]);
+fn join_without_core_flag_is_refused() {
+    let base_dir = temp_dir();
+    let node = Node::start_standalone(base_dir.path(), "core1");
+    let output = node.run_cli(&["node", "join"]);
     let hint = "quorate node join --core NAME@HOST[:PORT]";
-    assert_refused(&ended, USAGE, &["--core"], hint);
-    assert_alone(&node);
+    assert_refused(&output, EXIT_USAGE, &["--core"], hint);
+    assert_standalone(&node);
 }
 
 #[test]
-fn joining_towards_nobody() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let token = host.core_token();
-    let node = Node::alone(home.path(), "core2");
-    let silent = free_port();
-    for (core, tried) in [
+fn join_to_unreachable_address_fails() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let token = target.create_core_token();
+    let node = Node::start_standalone(base_dir.path(), "core2");
+    let unused_port = free_port();
+    for (core, tried_address) in [
         (
-            format!("core9@127.0.0.1:{silent}"),
-            format!("127.0.0.1:{silent}"),
+            format!("core9@127.0.0.1:{unused_port}"),
+            format!("127.0.0.1:{unused_port}"),
         ),
         (
             "core9@no-such-host.invalid".to_owned(),
             "no-such-host.invalid:4370".to_owned(),
         ),
     ] {
-        let ended = node.join(&core, &token);
-        assert_refused(&ended, UNAVAILABLE, &[&tried], "");
-        assert_alone(&node);
+        let output = node.join(&core, &token);
+        assert_refused(&output, EXIT_UNAVAILABLE, &[&tried_address], "");
+        assert_standalone(&node);
     }
-    // The token is not used up by that.
-    let ended = node.join(&host.core_address(), &token);
-    assert_eq!(ended.code, 0, "{ended:?}");
+    // The failed attempts did not consume the token.
+    let output = node.join(&target.core_address(), &token);
+    assert_eq!(output.code, 0, "{output:?}");
 }
 
 #[test]
-fn joining_towards_a_replicant() {
-    let home = home();
-    let replicant = Replicant::start();
-    let node = Node::alone(home.path(), "core2");
-    let ended = node.join(&replicant.core_address, &replicant.token);
+fn join_through_replicant_is_refused() {
+    let base_dir = temp_dir();
+    let replicant = StubReplicant::start();
+    let node = Node::start_standalone(base_dir.path(), "core2");
+    let output = node.join(&replicant.core_address, &replicant.token);
     let address = replicant.core_address.replace("rep1@", "");
     let error = format!("{address} is a replicant; name a core");
     assert_refused(
-        &ended,
-        NOT_ALLOWED,
+        &output,
+        EXIT_NOT_ALLOWED,
         &[&error],
-        "name a core of that cluster",
+        "pass a core of that cluster to --core",
     );
-    assert_alone(&node);
+    assert_standalone(&node);
 }
 
 #[test]
-fn joining_towards_another_version() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let mut node = Node::new(home.path(), "core2");
+fn join_with_incompatible_protocol_version_fails() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let mut node = Node::new(base_dir.path(), "core2");
     node.environment = vec![("SPEAK_QUORATE_PROTOCOL", "7".to_owned())];
     node.start();
-    node.wait_settled();
-    let ended = node.join(&host.core_address(), &host.core_token());
+    node.wait_until_member();
+    let output = node.join(&target.core_address(), &target.create_core_token());
     let error = ["it speaks protocols 7 to 7, this build 1 to 1"];
     let hint = "run the same version on both nodes";
-    assert_refused(&ended, UNAVAILABLE, &error, hint);
-    assert_alone(&node);
-    assert_eq!(host.status().unwrap().nodes.len(), 1);
+    assert_refused(&output, EXIT_UNAVAILABLE, &error, hint);
+    assert_standalone(&node);
+    assert_eq!(target.status().unwrap().nodes.len(), 1);
 }
 
-/// It would wait for itself.
+/// If this were allowed, the node would wait for itself forever.
 #[test]
-fn joining_towards_itself() {
-    let home = home();
-    let node = Node::alone(home.path(), "core1");
-    let other = Node::alone(home.path(), "core2");
+fn join_to_itself_is_refused() {
+    let base_dir = temp_dir();
+    let node = Node::start_standalone(base_dir.path(), "core1");
+    let other = Node::start_standalone(base_dir.path(), "core2");
     let core = node.core_address();
-    let elsewhere = core.replace("127.0.0.1:", "localhost:");
-    let own_token = node.core_token();
+    let alias_address = core.replace("127.0.0.1:", "localhost:");
+    let own_token = node.create_core_token();
     for (core, token) in [
-        (&core, other.core_token()),
+        (&core, other.create_core_token()),
         (&core, own_token.clone()),
-        (&elsewhere, own_token),
+        (&alias_address, own_token),
     ] {
-        let ended = node.run(&["node", "join", "--core", core, "--token", &token, "--wipe"]);
-        let hint = "name a core of the cluster that this node is to join";
-        assert_refused(&ended, USAGE, &["leads to this node itself"], hint);
-        assert_alone(&node);
+        let output = node.run_cli(&["node", "join", "--core", core, "--token", &token, "--wipe"]);
+        let hint = "specify a core of the cluster to join";
+        assert_refused(&output, EXIT_USAGE, &["leads to this node itself"], hint);
+        assert_standalone(&node);
     }
 }
 
 #[test]
-fn a_token_of_a_core_works_once() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let token = host.core_token();
-    let first = Node::alone(home.path(), "core2");
-    let ended = first.join(&host.core_address(), &token);
-    assert_eq!(ended.code, 0, "{ended:?}");
-    let second = Node::alone(home.path(), "core3");
-    let ended = second.join(&host.core_address(), &token);
+fn core_token_is_single_use() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let token = target.create_core_token();
+    let first = Node::start_standalone(base_dir.path(), "core2");
+    let output = first.join(&target.core_address(), &token);
+    assert_eq!(output.code, 0, "{output:?}");
+    let second = Node::start_standalone(base_dir.path(), "core3");
+    let output = second.join(&target.core_address(), &token);
     let hint = "quorate token create --role core";
-    assert_refused(&ended, NOT_ALLOWED, &["works once"], hint);
-    assert_alone(&second);
+    assert_refused(
+        &output,
+        EXIT_NOT_ALLOWED,
+        &["core tokens are single-use"],
+        hint,
+    );
+    assert_standalone(&second);
 }
 
 #[test]
-fn an_expired_token() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let token = host.token(TokenRole::Core, 1);
-    let node = Node::alone(home.path(), "core2");
+fn expired_token_is_refused() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let token = target.create_token(TokenRole::Core, 1);
+    let node = Node::start_standalone(base_dir.path(), "core2");
     std::thread::sleep(Duration::from_millis(1_500));
-    let ended = node.join(&host.core_address(), &token);
+    let output = node.join(&target.core_address(), &token);
     let hint = "quorate token create --role core";
-    assert_refused(&ended, NOT_ALLOWED, &["the token expired at 20"], hint);
-    assert_alone(&node);
+    assert_refused(
+        &output,
+        EXIT_NOT_ALLOWED,
+        &["the token expired at 20"],
+        hint,
+    );
+    assert_standalone(&node);
 }
 
 #[test]
-fn a_token_for_another_role() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let token = host.token(TokenRole::Replicant, 600);
-    let node = Node::alone(home.path(), "core2");
-    let ended = node.join(&host.core_address(), &token);
+fn token_for_another_role_is_refused() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let token = target.create_token(TokenRole::Replicant, 600);
+    let node = Node::start_standalone(base_dir.path(), "core2");
+    let output = node.join(&target.core_address(), &token);
     let error = ["the token is for the role replicant"];
     let hint = "quorate token create --role core";
-    assert_refused(&ended, NOT_ALLOWED, &error, hint);
-    assert_alone(&node);
+    assert_refused(&output, EXIT_NOT_ALLOWED, &error, hint);
+    assert_standalone(&node);
 }
 
 #[test]
-fn a_token_of_another_cluster() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let other = Node::alone(home.path(), "other1");
-    let token = other.core_token();
-    let node = Node::alone(home.path(), "core2");
-    let ended = node.join(&host.core_address(), &token);
-    let core = host.core_address().replace("core1@", "");
+fn token_from_another_cluster_is_refused() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let other = Node::start_standalone(base_dir.path(), "other1");
+    let token = other.create_core_token();
+    let node = Node::start_standalone(base_dir.path(), "core2");
+    let output = node.join(&target.core_address(), &token);
+    let core = target.core_address().replace("core1@", "");
     assert_refused(
-        &ended,
-        NOT_ALLOWED,
+        &output,
+        EXIT_NOT_ALLOWED,
         &[&core, "does not belong to the cluster that the token names"],
-        "use a token of the cluster",
+        "use a token created by the cluster",
     );
-    assert_alone(&node);
+    assert_standalone(&node);
 }
 
 #[test]
-fn a_revoked_token() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let token = host.core_token();
-    let id = host.token_ids().unwrap().remove(0);
-    assert_eq!(host.run(&["token", "revoke", &id]).code, 0);
-    let node = Node::alone(home.path(), "core2");
-    let ended = node.join(&host.core_address(), &token);
+fn revoked_token_is_refused() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let token = target.create_core_token();
+    let id = target.token_ids().unwrap().remove(0);
+    assert_eq!(target.run_cli(&["token", "revoke", &id]).code, 0);
+    let node = Node::start_standalone(base_dir.path(), "core2");
+    let output = node.join(&target.core_address(), &token);
     let hint = "quorate token create --role core";
-    assert_refused(&ended, NOT_ALLOWED, &["no such token"], hint);
-    assert_alone(&node);
+    assert_refused(&output, EXIT_NOT_ALLOWED, &["no such token"], hint);
+    assert_standalone(&node);
 }
 
 #[test]
-fn what_is_no_token() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let node = Node::alone(home.path(), "core2");
-    let mut cut = host.core_token();
-    cut.truncate(cut.len() / 2);
-    for token in ["garbage", &cut] {
-        let ended = node.join(&host.core_address(), token);
+fn malformed_token_is_refused_and_not_echoed() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let node = Node::start_standalone(base_dir.path(), "core2");
+    let mut truncated = target.create_core_token();
+    truncated.truncate(truncated.len() / 2);
+    for token in ["garbage", &truncated] {
+        let output = node.join(&target.core_address(), token);
         let hint = "quorate token create --role core";
-        assert_refused(&ended, USAGE, &["token"], hint);
-        assert!(!ended.stderr.contains(token), "{ended:?}");
+        assert_refused(&output, EXIT_USAGE, &["token"], hint);
+        assert!(!output.stderr.contains(token), "{output:?}");
     }
-    assert_alone(&node);
+    assert_standalone(&node);
 }
 
 #[test]
-fn joining_without_a_token() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let node = Node::alone(home.path(), "core2");
-    let ended = node.run(&["node", "join", "--core", &host.core_address()]);
+fn join_without_token_is_refused() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let node = Node::start_standalone(base_dir.path(), "core2");
+    let output = node.run_cli(&["node", "join", "--core", &target.core_address()]);
     let hint = "quorate token create --role core";
-    assert_refused(&ended, USAGE, &["a token is needed"], hint);
-    assert_alone(&node);
+    assert_refused(&output, EXIT_USAGE, &["a token is needed"], hint);
+    assert_standalone(&node);
 }
 
 #[test]
-fn joining_a_cluster_that_cannot_decide_says_so_and_goes_on() {
-    let home = home();
-    let mut cluster = Cluster::form(home.path(), 2);
-    let token = cluster.nodes[0].core_token();
-    let node = Node::alone(home.path(), "core3");
+fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
+    let base_dir = temp_dir();
+    let mut cluster = Cluster::form(base_dir.path(), 2);
+    let token = cluster.nodes[0].create_core_token();
+    let node = Node::start_standalone(base_dir.path(), "core3");
     cluster.nodes[1].kill();
     let core = cluster.nodes[0].core_address();
-    let join = |arguments: &[&str]| {
-        let mut join = quorate(&["node", "join"]);
-        join.args(arguments).arg("--dir").arg(&node.dir);
-        std::thread::spawn(move || end(join, ""))
+    let spawn_join = |arguments: &[&str]| {
+        let mut command = quorate(&["node", "join"]);
+        command.args(arguments).arg("--dir").arg(&node.dir);
+        std::thread::spawn(move || run_to_exit(command, ""))
     };
-    let joining = join(&["--core", &core, "--token", &token]);
-    let obstacle = "the cluster cannot decide now";
-    until("the node says what it waits for", || {
+    let first_join = spawn_join(&["--core", &core, "--token", &token]);
+    let no_quorum_error = "the cluster is temporarily unavailable";
+    wait_until("the node reports why the join is blocked", || {
         let detail = node.status()?.this_node.detail.unwrap_or_default();
-        detail.contains(obstacle).then_some(()).ok_or(detail)
+        detail.contains(no_quorum_error).then_some(()).ok_or(detail)
     });
-    // One that cannot be reached is no reason to give the other up.
-    let silent = format!("core9@127.0.0.1:{}", free_port());
-    let also = join(&["--core", &silent]);
-    until("the node has asked there too", || {
+    // Adding an unreachable core must not cancel the attempt through the first one.
+    let unreachable_core = format!("core9@127.0.0.1:{}", free_port());
+    let second_join = spawn_join(&["--core", &unreachable_core]);
+    wait_until("the node has also tried the unreachable core", || {
         let detail = node.status()?.this_node.detail.unwrap_or_default();
-        let says = detail.contains("nobody answered");
-        says.then_some(()).ok_or(detail)
+        let has_tried = detail.contains("no node responded");
+        has_tried.then_some(()).ok_or(detail)
     });
-    assert!(!joining.is_finished());
+    assert!(!first_join.is_finished());
     cluster.nodes[1].start();
-    for joining in [joining, also] {
-        let ended = joining.join().unwrap();
-        assert_eq!(ended.code, 0, "{ended:?}");
-        // Whichever of the two reasons it saw.
-        let says = "asking to be let in: 127.0.0.1:";
-        assert!(ended.stdout.contains(says), "{ended:?}");
+    for join_thread in [first_join, second_join] {
+        let output = join_thread.join().unwrap();
+        assert_eq!(output.code, 0, "{output:?}");
+        // Either error may follow this prefix, depending on which one the command saw.
+        let expected_progress = "requesting admission: 127.0.0.1:";
+        assert!(output.stdout.contains(expected_progress), "{output:?}");
     }
     cluster.nodes.push(node);
-    cluster.wait_whole();
+    cluster.wait_healthy();
 }
 
-/// Nobody has its secret, so somebody may want to revoke it.
+/// The token may still be committed although its secret is lost, so the error gives the ID needed
+/// to revoke it.
 #[test]
-fn a_token_that_nobody_confirmed_is_named() {
-    let home = home();
-    let mut cluster = Cluster::form(home.path(), 2);
-    let leader = cluster.leader();
-    let away = 1 - leader;
-    cluster.nodes[away].kill();
-    let ended = cluster.nodes[leader].run(&["token", "create", "--role", "core"]);
-    let error = ["the cluster may have made the token"];
-    assert_refused(&ended, TRY_AGAIN, &error, "quorate token revoke");
-    let (_, id) = ended.stderr.split_once("the token ").unwrap();
+fn timed_out_token_creation_reports_the_token_id() {
+    let base_dir = temp_dir();
+    let mut cluster = Cluster::form(base_dir.path(), 2);
+    let leader = cluster.leader_index();
+    let follower = 1 - leader;
+    cluster.nodes[follower].kill();
+    let output = cluster.nodes[leader].run_cli(&["token", "create", "--role", "core"]);
+    let error = ["the token ", "may have been created"];
+    assert_refused(&output, EXIT_TRY_AGAIN, &error, "quorate token revoke");
+    let (_, id) = output.stderr.split_once("the token ").unwrap();
     let id = id.split(',').next().unwrap();
-    cluster.nodes[away].start();
-    cluster.wait_whole();
-    let revoked = cluster.nodes[leader].run(&["token", "revoke", id]);
-    assert_eq!(revoked.code, 0, "{revoked:?}");
+    cluster.nodes[follower].start();
+    cluster.wait_healthy();
+    let revoke_output = cluster.nodes[leader].run_cli(&["token", "revoke", id]);
+    assert_eq!(revoke_output.code, 0, "{revoke_output:?}");
 }
 
 #[test]
-fn data_are_cleared_only_when_that_is_asked_for() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let node = Node::alone(home.path(), "core2");
-    node.token(TokenRole::Replicant, 600);
-    let token = host.core_token();
-    let ended = node.join(&host.core_address(), &token);
-    assert_refused(&ended, NOT_ALLOWED, &["data of its own"], "--wipe");
-    assert_alone(&node);
+fn join_deletes_existing_data_only_with_wipe() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let node = Node::start_standalone(base_dir.path(), "core2");
+    node.create_token(TokenRole::Replicant, 600);
+    let token = target.create_core_token();
+    let output = node.join(&target.core_address(), &token);
+    assert_refused(&output, EXIT_NOT_ALLOWED, &["data of its own"], "--wipe");
+    assert_standalone(&node);
     assert_eq!(node.token_ids().unwrap().len(), 1);
-    let line = [
+    let args = [
         "node",
         "join",
         "--core",
-        &host.core_address(),
+        &target.core_address(),
         "--token",
         &token,
         "--wipe",
     ];
-    let ended = node.run(&line);
-    assert_eq!(ended.code, 0, "{ended:?}");
+    let output = node.run_cli(&args);
+    assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(node.status().unwrap().nodes.len(), 2);
 }
 
 #[test]
-fn joining_while_in_a_cluster_with_others() {
-    let home = home();
-    let cluster = Cluster::form(home.path(), 2);
-    let host = Node::alone(home.path(), "other1");
-    let token = host.core_token();
+fn member_of_multi_node_cluster_cannot_join_another() {
+    let base_dir = temp_dir();
+    let cluster = Cluster::form(base_dir.path(), 2);
+    let target = Node::start_standalone(base_dir.path(), "other1");
+    let token = target.create_core_token();
     for node in &cluster.nodes {
-        let ended = node.join(&host.core_address(), &token);
+        let output = node.join(&target.core_address(), &token);
         let error = ["must leave first"];
-        assert_refused(&ended, NOT_ALLOWED, &error, "quorate node leave");
+        assert_refused(&output, EXIT_NOT_ALLOWED, &error, "quorate node leave");
         assert_eq!(node.status().unwrap().nodes.len(), 2);
     }
 }
 
 #[test]
-fn a_name_that_is_taken() {
-    let home = home();
-    let host = Node::alone(home.path(), "core1");
-    let token = host.core_token();
-    let elsewhere = tempfile::tempdir().unwrap();
-    let mut node = Node::alone(elsewhere.path(), "core1");
-    let ended = node.join(&host.core_address(), &token);
+fn duplicate_node_name_is_refused() {
+    let base_dir = temp_dir();
+    let target = Node::start_standalone(base_dir.path(), "core1");
+    let token = target.create_core_token();
+    let other_dir = tempfile::tempdir().unwrap();
+    let mut node = Node::start_standalone(other_dir.path(), "core1");
+    let output = node.join(&target.core_address(), &token);
     let error = ["the name core1@127.0.0.1 belongs to node"];
-    assert_refused(&ended, NOT_ALLOWED, &error, "force-leave core1@127.0.0.1");
-    assert_alone(&node);
+    assert_refused(
+        &output,
+        EXIT_NOT_ALLOWED,
+        &error,
+        "force-leave core1@127.0.0.1",
+    );
+    assert_standalone(&node);
     assert!(node.terminate().success());
 }
 
 #[test]
-fn a_second_node_on_the_same_data() {
-    let home = home();
-    let first = Node::alone(home.path(), "core1");
-    let mut second = Node::new(home.path(), "core1");
+fn second_node_on_same_data_dir_is_refused() {
+    let base_dir = temp_dir();
+    let first = Node::start_standalone(base_dir.path(), "core1");
+    let mut second = Node::new(base_dir.path(), "core1");
     second.name.clone_from(&first.name);
-    let ended = second.start_in_vain();
+    let output = second.start_expecting_failure();
     let dir = first.dir.display().to_string();
     assert_refused(
-        &ended,
-        TRY_AGAIN,
-        &["another node runs", &dir],
+        &output,
+        EXIT_TRY_AGAIN,
+        &["is in use by another node", &dir],
         "node.data_dir",
     );
-    assert_alone(&first);
+    assert_standalone(&first);
 }
 
 #[test]
-fn leaving_that_would_lose_the_quorum() {
-    let home = home();
-    let mut cluster = Cluster::form(home.path(), 3);
-    let at = cluster.follower();
-    cluster.nodes[at].kill();
-    let other = (at + 1) % 3;
-    let ended = cluster.nodes[other].run(&["node", "leave"]);
-    let error = ["1 of 2 cores would answer and 2 are needed"];
-    assert_refused(&ended, NOT_ALLOWED, &error, "");
-    let status = cluster.nodes[other].status().unwrap();
+fn leave_that_would_lose_quorum_is_refused() {
+    let base_dir = temp_dir();
+    let mut cluster = Cluster::form(base_dir.path(), 3);
+    let killed = cluster.follower_index();
+    cluster.nodes[killed].kill();
+    let leaver = (killed + 1) % 3;
+    let output = cluster.nodes[leaver].run_cli(&["node", "leave"]);
+    let error = ["1 of 2 cores would be responding and 2 are needed"];
+    assert_refused(&output, EXIT_NOT_ALLOWED, &error, "");
+    let status = cluster.nodes[leaver].status().unwrap();
     assert_eq!(status.nodes.len(), 3, "{status:?}");
-    cluster.nodes[at].start();
-    cluster.wait_whole();
+    cluster.nodes[killed].start();
+    cluster.wait_healthy();
 }
 
 #[test]
-fn a_node_that_answers_is_not_forced_out() {
-    let home = home();
-    let cluster = Cluster::form(home.path(), 2);
+fn force_leave_of_live_or_unknown_node_is_refused() {
+    let base_dir = temp_dir();
+    let cluster = Cluster::form(base_dir.path(), 2);
     let name = &cluster.nodes[1].name;
-    let ended = cluster.nodes[0].run(&["cluster", "force-leave", name]);
-    let error = ["the node answers; ask it to leave instead"];
-    let hint = "on that node: quorate node leave";
-    assert_refused(&ended, NOT_ALLOWED, &error, hint);
-    let ended = cluster.nodes[0].run(&["cluster", "force-leave", "core9@h"]);
-    assert_refused(&ended, USAGE, &["core9@h"], "quorate cluster status");
+    let output = cluster.nodes[0].run_cli(&["cluster", "force-leave", name]);
+    let error = ["the node is still responding; ask it to leave instead"];
+    let hint = "run `quorate node leave` on that node";
+    assert_refused(&output, EXIT_NOT_ALLOWED, &error, hint);
+    let output = cluster.nodes[0].run_cli(&["cluster", "force-leave", "core9@h"]);
+    assert_refused(&output, EXIT_USAGE, &["core9@h"], "quorate cluster status");
 }
 
 #[test]
-fn the_last_core_does_not_leave() {
-    let home = home();
-    let node = Node::alone(home.path(), "core1");
-    let ended = node.run(&["node", "leave"]);
-    let error = ["it is the last core"];
-    assert_refused(&ended, NOT_ALLOWED, &error, "join another core first");
-    assert_alone(&node);
+fn last_core_cannot_leave() {
+    let base_dir = temp_dir();
+    let node = Node::start_standalone(base_dir.path(), "core1");
+    let output = node.run_cli(&["node", "leave"]);
+    let error = ["this is the last core"];
+    assert_refused(&output, EXIT_NOT_ALLOWED, &error, "join another core first");
+    assert_standalone(&node);
 }
 
 #[test]
-fn a_name_does_not_change() {
-    let home = home();
-    let mut node = Node::alone(home.path(), "core1");
+fn start_with_changed_node_name_is_refused() {
+    let base_dir = temp_dir();
+    let mut node = Node::start_standalone(base_dir.path(), "core1");
     assert!(node.terminate().success());
     node.name = "core7@127.0.0.1".to_owned();
-    let ended = node.start_in_vain();
+    let output = node.start_expecting_failure();
     let error = ["core1@127.0.0.1", "core7@127.0.0.1"];
     assert_refused(
-        &ended,
-        CONFIGURATION,
+        &output,
+        EXIT_CONFIG,
         &error,
         "set node.name back to core1@127.0.0.1",
     );
     node.name = "core1@127.0.0.1".to_owned();
     node.start();
-    node.wait_settled();
+    node.wait_until_member();
 }
 
 #[test]
-fn a_busy_port() {
-    let home = home();
-    let node = Node::new(home.path(), "core1");
+fn start_fails_if_port_is_in_use() {
+    let base_dir = temp_dir();
+    let node = Node::new(base_dir.path(), "core1");
     let udp = UdpSocket::bind((Ipv4Addr::LOCALHOST, node.transport_port)).unwrap();
     let address = udp.local_addr().unwrap().to_string();
-    let ended = node.start_in_vain();
+    let output = node.start_expecting_failure();
     let error = [address.as_str(), "in use"];
-    assert_refused(&ended, UNAVAILABLE, &error, "transport.bind");
+    assert_refused(&output, EXIT_UNAVAILABLE, &error, "transport.bind");
     drop(udp);
 
     let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, node.admin_port)).unwrap();
     let address = tcp.local_addr().unwrap().to_string();
-    let ended = node.start_in_vain();
+    let output = node.start_expecting_failure();
     let error = [address.as_str(), "in use"];
-    assert_refused(&ended, UNAVAILABLE, &error, "admin.bind");
+    assert_refused(&output, EXIT_UNAVAILABLE, &error, "admin.bind");
 }
 
 #[test]
-fn a_directory_that_cannot_be() {
-    let home = home();
-    let mut node = Node::new(home.path(), "core1");
-    // A file stands in the way, which stops the superuser too.
+fn start_fails_if_data_dir_cannot_be_created() {
+    let base_dir = temp_dir();
+    let mut node = Node::new(base_dir.path(), "core1");
+    // Make the parent a regular file: unlike missing permissions, this also stops root.
     std::fs::write(&node.dir, "").unwrap();
     node.dir = node.dir.join("data");
-    let ended = node.start_in_vain();
+    let output = node.start_expecting_failure();
     let dir = node.dir.display().to_string();
-    assert_refused(&ended, CONFIGURATION, &[&dir], "node.data_dir");
+    assert_refused(&output, EXIT_CONFIG, &[&dir], "node.data_dir");
 }

@@ -1,31 +1,37 @@
-//! What the binary says to wrong usage and without a node.
+//! Tests the CLI without a running node: usage errors, help, shell completions and connection
+//! errors.
 
-use crate::common::{Ended, absent, end, quorate, run};
+use crate::common::{CommandOutput, nonexistent_path, quorate, run, run_to_exit};
 
-/// One line of error, at most one of hint, nothing on stdout.
-fn assert_told(ended: &Ended, code: i32, error: &str, hint: &str) {
-    let lines: Vec<_> = ended.stderr.lines().collect();
-    assert_eq!((ended.code, ended.stdout.as_str()), (code, ""), "{ended:?}");
+/// Asserts the exit code, an empty stdout, and that stderr is one `error:` line followed by one
+/// `hint:` line (or none, if `hint` is empty).
+fn assert_error(output: &CommandOutput, code: i32, error: &str, hint: &str) {
+    let lines: Vec<_> = output.stderr.lines().collect();
+    assert_eq!(
+        (output.code, output.stdout.as_str()),
+        (code, ""),
+        "{output:?}"
+    );
     assert!(
         lines[0].starts_with("error: ") && lines[0].contains(error),
-        "{ended:?}"
+        "{output:?}"
     );
     assert_eq!(
         lines.len(),
         if hint.is_empty() { 1 } else { 2 },
-        "{ended:?}"
+        "{output:?}"
     );
     if !hint.is_empty() {
         assert!(
             lines[1].starts_with("hint: ") && lines[1].contains(hint),
-            "{ended:?}"
+            "{output:?}"
         );
     }
 }
 
 #[test]
-fn wrong_usage() {
-    for (line, error, hint) in [
+fn usage_errors_exit_64_with_a_hint() {
+    for (command_line, error, hint) in [
         ("clutser stauts", "'clutser'", "`quorate cluster status`"),
         ("status", "'status'", "`quorate cluster status`"),
         ("cluster status --jsn", "'--jsn'", "`--json`"),
@@ -49,52 +55,60 @@ fn wrong_usage() {
         ("token create --role coer", "core, replicant", "`core`"),
         ("token create --role core --ttl 1", "30m, 24h or 7d", ""),
         ("token create --role core --ttl -1h", "30m, 24h or 7d", ""),
-        ("token create --role core --ttl 1000d", "366d at most", ""),
         (
-            "token revoke a.b",
-            "not the id of a token",
-            "quorate token list",
+            "token create --role core --ttl 1000d",
+            "between 1s and 366d",
+            "",
         ),
+        ("token revoke a.b", "invalid token ID", "quorate token list"),
         (
             "cluster force-leave core1",
             "the @ is missing",
             "quorate cluster status",
         ),
         ("cluster history --limit 0", "1..=1000", ""),
-        ("--admin https://h cluster status", "https", ""),
+        (
+            "--admin https://h cluster status",
+            "does not support HTTPS",
+            "",
+        ),
     ] {
-        let arguments: Vec<_> = line.split(' ').collect();
-        assert_told(&run(&arguments), 64, error, hint);
+        let arguments: Vec<_> = command_line.split(' ').collect();
+        assert_error(&run(&arguments), 64, error, hint);
     }
 }
 
 #[test]
-fn help_is_no_failure_unless_it_was_not_asked_for() {
+fn help_succeeds_only_when_requested() {
     for arguments in [&["--help"][..], &["node", "join", "--help"], &["--version"]] {
-        let ended = run(arguments);
-        assert_eq!((ended.code, ended.stderr.as_str()), (0, ""), "{ended:?}");
+        let output = run(arguments);
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
     }
     for arguments in [&[][..], &["node"], &["cluster"]] {
-        let ended = run(arguments);
-        assert_eq!((ended.code, ended.stdout.as_str()), (64, ""), "{ended:?}");
-        assert!(ended.stderr.contains("Usage: quorate"), "{ended:?}");
+        let output = run(arguments);
+        assert_eq!(
+            (output.code, output.stdout.as_str()),
+            (64, ""),
+            "{output:?}"
+        );
+        assert!(output.stderr.contains("Usage: quorate"), "{output:?}");
     }
 }
 
 #[test]
-fn help_does_not_show_the_token_of_the_environment() {
+fn help_hides_token_from_environment() {
     let mut command = quorate(&["node", "join", "--help"]);
-    command.env("QUORATE_TOKEN", "hush");
-    let ended = end(command, "");
-    assert!(ended.stdout.contains("QUORATE_TOKEN"), "{ended:?}");
-    assert!(!ended.stdout.contains("hush"), "{ended:?}");
+    command.env("QUORATE_TOKEN", "s3cret");
+    let output = run_to_exit(command, "");
+    assert!(output.stdout.contains("QUORATE_TOKEN"), "{output:?}");
+    assert!(!output.stdout.contains("s3cret"), "{output:?}");
 }
 
 #[test]
-fn no_node_is_running() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = absent(folder.path());
-    for line in [
+fn commands_fail_when_no_node_is_running() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = nonexistent_path(temp_dir.path());
+    for command_line in [
         "cluster status",
         "cluster status --watch",
         "cluster history",
@@ -107,10 +121,10 @@ fn no_node_is_running() {
         "token create --role core",
         "token revoke t1",
     ] {
-        let mut command = quorate(&line.split(' ').collect::<Vec<_>>());
+        let mut command = quorate(&command_line.split(' ').collect::<Vec<_>>());
         command.args(["--dir", &dir]);
-        assert_told(
-            &end(command, ""),
+        assert_error(
+            &run_to_exit(command, ""),
             69,
             "absent/admin.sock",
             "quorate node start",
@@ -118,22 +132,22 @@ fn no_node_is_running() {
     }
     let mut command = quorate(&["cluster", "status"]);
     command.env("QUORATE_NODE__DATA_DIR", &dir);
-    assert_told(
-        &end(command, ""),
+    assert_error(
+        &run_to_exit(command, ""),
         69,
         "absent/admin.sock",
         "quorate node start",
     );
-    let nowhere = run(&["--admin", "http://127.0.0.1:1", "cluster", "status"]);
-    assert_told(&nowhere, 69, "http://127.0.0.1:1", "admin.bind");
+    let unreachable_output = run(&["--admin", "http://127.0.0.1:1", "cluster", "status"]);
+    assert_error(&unreachable_output, 69, "http://127.0.0.1:1", "admin.bind");
 }
 
 #[test]
-fn completions() {
+fn completions_are_generated_for_known_shells() {
     for shell in ["bash", "zsh", "fish"] {
-        let ended = run(&["completions", shell]);
-        assert_eq!((ended.code, ended.stderr.as_str()), (0, ""), "{ended:?}");
-        assert!(ended.stdout.contains("force-leave"), "{shell}");
+        let output = run(&["completions", shell]);
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+        assert!(output.stdout.contains("force-leave"), "{shell}");
     }
-    assert_told(&run(&["completions", "bahs"]), 64, "'bahs'", "`bash`");
+    assert_error(&run(&["completions", "bahs"]), 64, "'bahs'", "`bash`");
 }

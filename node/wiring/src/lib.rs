@@ -1,17 +1,21 @@
-//! What stands between a node's broker and its part in the cluster, core or replicant.
+//! Connects a node's MQTT broker to its cluster role, core or replicant.
 //!
 //! ```text
-//! broker ── ClusterPlane ── Member: core or replicant ── the cluster
-//!    ^                                                       |
-//!    `── Neighbours <── Heeding, fence <─────────────────────'
+//! broker ──> ClusterControlPlane ──> ClusterHandle (core or replicant) ──> cluster
+//!    ^                                                                        |
+//!    `─── Peers <─── BrokerObserver, fencing <────────────────────────────────'
 //! ```
 //!
-//! The process and the simulator are wired by the same code.
+//! The server binary and the simulator share this wiring.
+//!
+//! - `control_plane`: carries the broker's requests to the cluster.
+//! - `handle`: one interface over both roles.
+//! - `observer`: carries cluster changes and the lease state to the broker.
 
-mod heeding;
-mod member;
-mod plane;
+mod control_plane;
+mod handle;
+mod observer;
 
-pub use heeding::{BrokerObserver, fence, send_away};
-pub use member::ClusterHandle;
-pub use plane::ClusterControlPlane;
+pub use control_plane::ClusterControlPlane;
+pub use handle::ClusterHandle;
+pub use observer::{BrokerObserver, evict_clients_when_isolated, run_fencing};

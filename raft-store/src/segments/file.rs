@@ -1,3 +1,5 @@
+//! Block-aligned I/O on one segment file of the log-structured engine, with synchronous writes.
+
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -6,79 +8,81 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 
 use crate::StoreError;
-use crate::disk::failed;
+use crate::disk::io_error;
 use crate::segments::frame::BLOCK_BYTES;
 
-/// One file of whole blocks. A write returns when it is durable.
+/// A fixed-size file that is written in whole blocks. A write is durable when it returns.
 #[derive(Debug)]
 pub(crate) struct SegmentFile {
     path: PathBuf,
     writer: File,
-    /// Reads go through the kernel's memory, writes do not: a block is read only after it
-    /// was written, and written once.
+    /// Reads use the page cache, while writes bypass it. This is coherent because each block is
+    /// written once, and read only afterwards.
     reader: File,
-    bytes: usize,
+    /// The file size in bytes, rounded down to whole blocks.
+    size: usize,
 }
 
 impl SegmentFile {
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
         let open = || -> io::Result<Self> {
             let reader = File::open(path)?;
-            let bytes = usize::try_from(reader.metadata()?.len()).unwrap_or(usize::MAX);
-            // What is not written yet must not be read ahead: it would be kept as it was.
+            let size = usize::try_from(reader.metadata()?.len()).unwrap_or(usize::MAX);
+            // Disable read-ahead, which would cache stale copies of unwritten blocks.
             #[cfg(target_os = "linux")]
             rustix::fs::fadvise(&reader, 0, None, rustix::fs::Advice::Random)?;
             Ok(Self {
                 path: path.to_owned(),
                 writer: open_writer(path)?,
                 reader,
-                bytes: bytes - bytes % BLOCK_BYTES,
+                size: size - size % BLOCK_BYTES,
             })
         };
-        open().map_err(|error| failed("open", path, &error))
+        open().map_err(|error| io_error("open", path, &error))
     }
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+    pub(crate) fn size(&self) -> usize {
+        self.size
     }
 
-    /// Both `at` and the bytes are whole blocks, within the file.
-    pub(crate) fn write(&self, at: usize, bytes: &[u8]) -> Result<(), StoreError> {
+    /// Durably writes `bytes` at `offset`. Both must be block-aligned and lie within the file.
+    pub(crate) fn write(&self, offset: usize, bytes: &[u8]) -> Result<(), StoreError> {
         assert!(
-            at.is_multiple_of(BLOCK_BYTES) && at + bytes.len() <= self.bytes,
-            "{} bytes at {at} of {}",
+            offset.is_multiple_of(BLOCK_BYTES) && offset + bytes.len() <= self.size,
+            "write of {} bytes at offset {offset} is unaligned or exceeds the file size {}",
             bytes.len(),
-            self.bytes
+            self.size
         );
         let write = || {
-            self.writer.write_all_at(bytes, at as u64)?;
+            self.writer.write_all_at(bytes, offset as u64)?;
             if cfg!(target_os = "linux") {
                 return Ok(());
             }
             self.writer.sync_data()
         };
-        write().map_err(|error| failed("write", &self.path, &error))
+        write().map_err(|error| io_error("write", &self.path, &error))
     }
 
-    pub(crate) fn read(&self, at: usize, length: usize) -> Result<Vec<u8>, StoreError> {
+    pub(crate) fn read(&self, offset: usize, length: usize) -> Result<Vec<u8>, StoreError> {
         let mut bytes = vec![0; length];
-        let read = self.reader.read_exact_at(&mut bytes, at as u64);
-        read.map_err(|error| failed("read", &self.path, &error))?;
+        let result = self.reader.read_exact_at(&mut bytes, offset as u64);
+        result.map_err(|error| io_error("read", &self.path, &error))?;
         Ok(bytes)
     }
 
-    /// What a killed process left may be read without being durable.
+    /// Syncs the file. Needed at startup, because the writes of a killed process can be readable
+    /// without being durable.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
-        let synced = self.writer.sync_all();
-        synced.map_err(|error| failed("fsync", &self.path, &error))
+        let result = self.writer.sync_all();
+        result.map_err(|error| io_error("fsync", &self.path, &error))
     }
 }
 
-/// Writes go past the kernel's memory where the file system can do that.
+/// Opens `path` for synchronous writes, bypassing the page cache if the file system supports it.
 fn open_writer(path: &Path) -> io::Result<File> {
     let open = |flags: OFlags| {
         let flags = flags.bits().cast_signed();
@@ -90,7 +94,7 @@ fn open_writer(path: &Path) -> io::Result<File> {
     #[cfg(target_os = "linux")]
     match open(OFlags::DSYNC | OFlags::DIRECT) {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
-        opened => return opened,
+        result => return result,
     }
     open(OFlags::DSYNC)
 }

@@ -1,17 +1,17 @@
-//! How the files look.
+//! On-disk format of segment files. A *frame* is a group of writes that is stored atomically.
 //!
 //! ```text
-//! segment  head (a block) | frame | frame | ... zeroes, or what a former segment held
-//! head     "QSEG" | version 2 | 0 2 | number 8 | first frame 8 | salt 8 | checksum 8
-//! frame    length 4 | 0 4 | number 8 | checksum of the writes 8 | checksum of that 8 |
-//!          writes ... up to the end of a block
-//! write    tree, and whether it removes 1 | length of the key 1 | length of the value 4 |
-//!          key | value
+//! segment  header (one block) | frame | frame | ... zeroes, or stale data of a recycled file
+//! header   "QSEG" | version (2) | zero (2) | number (8) | first frame (8) | salt (8) |
+//!          checksum (8)
+//! frame    length (4) | zero (4) | number (8) | body checksum (8) | header checksum (8) |
+//!          write | write | ... padding to a block boundary
+//! write    tree and remove flag (1) | key length (1) | value length (4) | key | value
 //! ```
 //!
-//! All numbers are little-endian. What is read back is known by its checksum, and that
-//! begins with the salt of its segment: it tells a frame from an older one in the same
-//! place, and from bytes that somebody had written there who wants to be taken for one.
+//! Widths are in bytes and integers are little-endian. Frame checksums are seeded with the
+//! segment's random salt. This distinguishes a real frame from a stale one in a recycled file, and
+//! from a payload crafted to look like a frame.
 
 use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -19,61 +19,62 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::segments::key::Key;
 use crate::{Tree, Write};
 
-/// What disks and the kernel want writes to begin and end at.
+/// The alignment that direct I/O requires of offsets, lengths and buffers.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
 /// The version that this build writes, and the newest that it reads.
 pub(crate) const VERSION: u16 = 1;
 
 const MAGIC: [u8; 4] = *b"QSEG";
-const HEAD_BYTES: usize = 40;
-const SALT_AT: usize = 24;
-/// Nobody gets there by counting.
-const MAX_NUMBER: u64 = u64::MAX >> 1;
-pub(crate) const FRAME_HEAD_BYTES: usize = 32;
-const WRITE_HEAD_BYTES: usize = 6;
-/// Of the first byte of a write; the rest is the tree.
-const REMOVES: u8 = 0x80;
+const SEGMENT_HEADER_BYTES: usize = 40;
+const SALT_OFFSET: usize = 24;
+/// Segment and frame numbers above this cannot occur in practice and indicate corruption.
+const MAX_PLAUSIBLE_NUMBER: u64 = u64::MAX >> 1;
+pub(crate) const FRAME_HEADER_BYTES: usize = 32;
+const WRITE_HEADER_BYTES: usize = 6;
+/// Set in the first byte of a write if it is a removal. The other bits identify the tree.
+const REMOVE_FLAG: u8 = 0x80;
 
-/// Bytes that the disk takes as they are.
-pub(crate) type Blocks = AlignedVec<BLOCK_BYTES>;
+/// A buffer aligned for direct I/O.
+pub(crate) type AlignedBuffer = AlignedVec<BLOCK_BYTES>;
 
-/// What the first block of a segment says.
+/// The header stored in the first block of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SegmentHead {
+pub(crate) struct SegmentHeader {
     pub(crate) number: u64,
+    /// The number of the first frame in this segment. Frames are numbered across segments.
     pub(crate) first_frame: u64,
     pub(crate) salt: u64,
 }
 
-/// What is wrong with a first block.
+/// Why a segment header could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HeadError {
-    Damaged,
-    Newer { version: u16 },
+pub(crate) enum HeaderError {
+    Corrupt,
+    NewerVersion { version: u16 },
 }
 
-/// Writes on their way to the disk.
+/// A frame under construction: space for the header, followed by encoded writes.
 pub(crate) struct Frame {
-    bytes: Blocks,
+    bytes: AlignedBuffer,
 }
 
-/// What a frame begins with.
+/// The decoded header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FrameHead {
+pub(crate) struct FrameHeader {
     pub(crate) number: u64,
-    /// Of the whole frame, without what fills its last block.
+    /// Length of the frame in bytes, including the header but not the padding.
     pub(crate) length: usize,
-    checksum: u64,
+    body_checksum: u64,
 }
 
-/// One write of a frame; the place of the value counts from the beginning of the frame.
+/// One write decoded from a frame. `offset` locates the value relative to the start of the frame.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Stored {
+pub(crate) enum DecodedWrite {
     Put {
         tree: Tree,
         key: Key,
-        at: usize,
+        offset: usize,
         length: usize,
     },
     Remove {
@@ -82,14 +83,13 @@ pub(crate) enum Stored {
     },
 }
 
-/// Up to the end of a block.
-pub(crate) const fn whole_blocks(bytes: usize) -> usize {
+pub(crate) const fn round_up_to_block(bytes: usize) -> usize {
     bytes.next_multiple_of(BLOCK_BYTES)
 }
 
-impl SegmentHead {
-    pub(crate) fn encode(self) -> Blocks {
-        let mut bytes = Blocks::with_capacity(BLOCK_BYTES);
+impl SegmentHeader {
+    pub(crate) fn encode(self) -> AlignedBuffer {
+        let mut bytes = AlignedBuffer::with_capacity(BLOCK_BYTES);
         bytes.extend_from_slice(&MAGIC);
         bytes.extend_from_slice(&VERSION.to_le_bytes());
         bytes.extend_from_slice(&[0; 2]);
@@ -102,40 +102,42 @@ impl SegmentHead {
         bytes
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
-        let head = bytes.get(..HEAD_BYTES).ok_or(HeadError::Damaged)?;
-        let version = u16::from_le_bytes([head[4], head[5]]);
-        if head[..4] != MAGIC {
-            return Err(HeadError::Damaged);
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
+        let header = bytes
+            .get(..SEGMENT_HEADER_BYTES)
+            .ok_or(HeaderError::Corrupt)?;
+        let version = u16::from_le_bytes([header[4], header[5]]);
+        if header[..4] != MAGIC {
+            return Err(HeaderError::Corrupt);
         }
         if version > VERSION {
-            return Err(HeadError::Newer { version });
+            return Err(HeaderError::NewerVersion { version });
         }
-        let checked = &head[..HEAD_BYTES - 8];
-        if number_at(head, HEAD_BYTES - 8) != Some(xxh3_64_with_seed(checked, 0)) {
-            return Err(HeadError::Damaged);
+        let checksummed = &header[..SEGMENT_HEADER_BYTES - 8];
+        if read_u64(header, SEGMENT_HEADER_BYTES - 8) != Some(xxh3_64_with_seed(checksummed, 0)) {
+            return Err(HeaderError::Corrupt);
         }
-        let field = |at| match number_at(head, at) {
-            Some(number) if number <= MAX_NUMBER || at == SALT_AT => Ok(number),
-            _ => Err(HeadError::Damaged),
+        let field = |offset| match read_u64(header, offset) {
+            Some(number) if number <= MAX_PLAUSIBLE_NUMBER || offset == SALT_OFFSET => Ok(number),
+            _ => Err(HeaderError::Corrupt),
         };
         Ok(Self {
             number: field(8)?,
             first_frame: field(16)?,
-            salt: field(SALT_AT)?,
+            salt: field(SALT_OFFSET)?,
         })
     }
 }
 
 impl Frame {
     pub(crate) fn new() -> Self {
-        let mut bytes = Blocks::new();
-        bytes.resize(FRAME_HEAD_BYTES, 0);
+        let mut bytes = AlignedBuffer::new();
+        bytes.resize(FRAME_HEADER_BYTES, 0);
         Self { bytes }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes.len() == FRAME_HEAD_BYTES
+        self.bytes.len() == FRAME_HEADER_BYTES
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -146,112 +148,115 @@ impl Frame {
         &self.bytes
     }
 
-    /// What it grows by.
-    pub(crate) fn length_of(write: &Write) -> usize {
-        let (key, value) = match write {
+    /// The number of bytes that `write` adds to a frame.
+    pub(crate) fn encoded_len(write: &Write) -> usize {
+        let (key, value_len) = match write {
             Write::Put { key, value, .. } => (key, value.len()),
             Write::Remove { key, .. } => (key, 0),
         };
-        WRITE_HEAD_BYTES + key.len() + value
+        WRITE_HEADER_BYTES + key.len() + value_len
     }
 
-    /// The caller has seen to it that the lengths fit.
+    /// Appends `write`. Panics if the key or value is too long for its length field.
     pub(crate) fn push(&mut self, write: &Write) {
-        let (first, key, value) = match write {
-            Write::Put { tree, key, value } => (mark(*tree), key, value.as_slice()),
-            Write::Remove { tree, key } => (mark(*tree) | REMOVES, key, [].as_slice()),
+        let (tag, key, value) = match write {
+            Write::Put { tree, key, value } => (tree_tag(*tree), key, value.as_slice()),
+            Write::Remove { tree, key } => (tree_tag(*tree) | REMOVE_FLAG, key, [].as_slice()),
         };
         let (key_length, length) = (u8::try_from(key.len()), u32::try_from(value.len()));
         let (Ok(key_length), Ok(length)) = (key_length, length) else {
             panic!("{write:?} does not fit into a frame");
         };
-        self.bytes.extend_from_slice(&[first, key_length]);
+        self.bytes.extend_from_slice(&[tag, key_length]);
         self.bytes.extend_from_slice(&length.to_le_bytes());
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
     }
 
-    /// The frame as it goes to the disk.
-    pub(crate) fn seal(&mut self, number: u64, salt: u64) -> &[u8] {
+    /// Fills in the header, pads the frame to whole blocks, and returns the bytes to write.
+    pub(crate) fn finish(&mut self, number: u64, salt: u64) -> &[u8] {
         let Ok(length) = u32::try_from(self.bytes.len()) else {
-            panic!("a frame of {} bytes", self.bytes.len());
+            panic!("a frame of {} bytes is too large", self.bytes.len());
         };
         self.bytes[..4].copy_from_slice(&length.to_le_bytes());
         self.bytes[8..16].copy_from_slice(&number.to_le_bytes());
-        let writes = xxh3_64_with_seed(&self.bytes[FRAME_HEAD_BYTES..], salt);
-        self.bytes[16..24].copy_from_slice(&writes.to_le_bytes());
-        let head = xxh3_64_with_seed(&self.bytes[..24], salt);
-        self.bytes[24..FRAME_HEAD_BYTES].copy_from_slice(&head.to_le_bytes());
-        self.bytes.resize(whole_blocks(self.bytes.len()), 0);
+        let body_checksum = xxh3_64_with_seed(&self.bytes[FRAME_HEADER_BYTES..], salt);
+        self.bytes[16..24].copy_from_slice(&body_checksum.to_le_bytes());
+        let header_checksum = xxh3_64_with_seed(&self.bytes[..24], salt);
+        self.bytes[24..FRAME_HEADER_BYTES].copy_from_slice(&header_checksum.to_le_bytes());
+        self.bytes.resize(round_up_to_block(self.bytes.len()), 0);
         &self.bytes
     }
 
-    /// An empty one again. The room of a large one is given back.
+    /// Empties the frame, and frees its buffer if it has grown large.
     pub(crate) fn clear(&mut self) {
-        const KEPT_BYTES: usize = 256 << 10;
-        if self.bytes.capacity() > KEPT_BYTES {
-            self.bytes = Blocks::new();
+        const MAX_RETAINED_CAPACITY: usize = 256 << 10;
+        if self.bytes.capacity() > MAX_RETAINED_CAPACITY {
+            self.bytes = AlignedBuffer::new();
         }
         self.bytes.clear();
-        self.bytes.resize(FRAME_HEAD_BYTES, 0);
+        self.bytes.resize(FRAME_HEADER_BYTES, 0);
     }
 }
 
-impl FrameHead {
-    /// What `bytes` begin with, if that is the head of a frame.
-    pub(crate) fn find(bytes: &[u8], salt: u64) -> Option<Self> {
-        let head = bytes.get(..FRAME_HEAD_BYTES)?;
-        if number_at(head, 24)? != xxh3_64_with_seed(&head[..24], salt) {
+impl FrameHeader {
+    /// Decodes the header at the start of `bytes`. Returns `None` unless its checksum is valid.
+    pub(crate) fn decode(bytes: &[u8], salt: u64) -> Option<Self> {
+        let header = bytes.get(..FRAME_HEADER_BYTES)?;
+        if read_u64(header, 24)? != xxh3_64_with_seed(&header[..24], salt) {
             return None;
         }
-        let length = u32::from_le_bytes(*head.first_chunk()?);
+        let length = u32::from_le_bytes(*header.first_chunk()?);
         Some(Self {
-            number: number_at(head, 8)?,
+            number: read_u64(header, 8)?,
             length: usize::try_from(length).ok()?,
-            checksum: number_at(head, 16)?,
+            body_checksum: read_u64(header, 16)?,
         })
     }
 
-    /// The writes of the frame that `bytes` begin with, if all of it is there.
-    pub(crate) fn writes(self, bytes: &[u8], salt: u64) -> Option<&[u8]> {
-        let writes = bytes.get(FRAME_HEAD_BYTES..self.length)?;
-        (xxh3_64_with_seed(writes, salt) == self.checksum).then_some(writes)
+    /// Returns the encoded writes of the frame at the start of `bytes`, or `None` if they are
+    /// incomplete or fail their checksum.
+    pub(crate) fn verified_body(self, bytes: &[u8], salt: u64) -> Option<&[u8]> {
+        let body = bytes.get(FRAME_HEADER_BYTES..self.length)?;
+        (xxh3_64_with_seed(body, salt) == self.body_checksum).then_some(body)
     }
 }
 
-/// The writes in a frame; none if they are not what a frame holds.
-pub(crate) fn stored(writes: &[u8]) -> Option<Vec<Stored>> {
-    let mut stored = Vec::new();
-    let mut at = 0;
-    while at < writes.len() {
-        let head = writes.get(at..at + WRITE_HEAD_BYTES)?;
-        let tree = *Tree::ALL.get(usize::from(head[0] & !REMOVES))?;
-        let key_length = usize::from(head[1]);
-        let length = u32::from_le_bytes(*head[2..].first_chunk()?);
+/// Decodes the body of a frame. Returns `None` if it is malformed.
+pub(crate) fn decode_writes(body: &[u8]) -> Option<Vec<DecodedWrite>> {
+    let mut decoded = Vec::new();
+    let mut offset = 0;
+    while offset < body.len() {
+        let header = body.get(offset..offset + WRITE_HEADER_BYTES)?;
+        let tree = *Tree::ALL.get(usize::from(header[0] & !REMOVE_FLAG))?;
+        let key_length = usize::from(header[1]);
+        let length = u32::from_le_bytes(*header[2..].first_chunk()?);
         let length = usize::try_from(length).ok()?;
-        at += WRITE_HEAD_BYTES;
-        let key = Key::new(writes.get(at..at + key_length)?)?;
-        at += key_length;
-        stored.push(match head[0] & REMOVES {
-            0 => Stored::Put {
+        offset += WRITE_HEADER_BYTES;
+        let key = Key::new(body.get(offset..offset + key_length)?)?;
+        offset += key_length;
+        decoded.push(match header[0] & REMOVE_FLAG {
+            0 => DecodedWrite::Put {
                 tree,
                 key,
-                at: FRAME_HEAD_BYTES + at,
+                offset: FRAME_HEADER_BYTES + offset,
                 length,
             },
-            _ => Stored::Remove { tree, key },
+            _ => DecodedWrite::Remove { tree, key },
         });
-        at = at.checked_add(length).filter(|end| *end <= writes.len())?;
+        offset = offset
+            .checked_add(length)
+            .filter(|end| *end <= body.len())?;
     }
-    Some(stored)
+    Some(decoded)
 }
 
-/// The trees are few.
-const fn mark(tree: Tree) -> u8 {
-    tree.number() as u8
+/// The cast cannot truncate, because there are only three trees.
+const fn tree_tag(tree: Tree) -> u8 {
+    tree.index() as u8
 }
 
-fn number_at(bytes: &[u8], at: usize) -> Option<u64> {
-    let bytes = bytes.get(at..)?.first_chunk()?;
+fn read_u64(bytes: &[u8], offset: usize) -> Option<u64> {
+    let bytes = bytes.get(offset..)?.first_chunk()?;
     Some(u64::from_le_bytes(*bytes))
 }

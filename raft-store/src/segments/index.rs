@@ -1,46 +1,50 @@
+//! The in-memory index of the segment engine, which maps each live key to the location of its value
+//! in a segment file. It is rebuilt from the files at startup.
+
 use std::collections::BTreeMap;
 
 use crate::Tree;
 use crate::segments::key::Key;
 
-/// Where a value is.
+/// The location of a value in the segment files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ValueLocation {
     /// The number of the segment.
     pub(crate) segment: u64,
-    pub(crate) at: u32,
+    /// Byte offset from the start of the segment file.
+    pub(crate) offset: u32,
     pub(crate) length: u32,
 }
 
 impl ValueLocation {
-    pub(crate) fn new(segment: u64, at: usize, length: usize) -> Self {
-        let [at, length] = [at, length].map(|bytes| match u32::try_from(bytes) {
+    pub(crate) fn new(segment: u64, offset: usize, length: usize) -> Self {
+        let [offset, length] = [offset, length].map(|bytes| match u32::try_from(bytes) {
             Ok(bytes) => bytes,
-            Err(_) => panic!("a segment has no {bytes} bytes"),
+            Err(_) => panic!("segment offset or length {bytes} does not fit in a u32"),
         });
         Self {
             segment,
-            at,
+            offset,
             length,
         }
     }
 }
 
-/// Finds the value of each key.
+/// One ordered map per tree (keyspace).
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     trees: [BTreeMap<Key, ValueLocation>; 3],
 }
 
 impl Index {
-    /// The place of the value that this one replaces.
+    /// Inserts `key`, and returns the location of the value that it replaces.
     pub(crate) fn put(
         &mut self,
         tree: Tree,
         key: Key,
-        place: ValueLocation,
+        location: ValueLocation,
     ) -> Option<ValueLocation> {
-        self.tree_mut(tree).insert(key, place)
+        self.tree_mut(tree).insert(key, location)
     }
 
     pub(crate) fn remove(&mut self, tree: Tree, key: Key) -> Option<ValueLocation> {
@@ -51,7 +55,7 @@ impl Index {
         self.tree(tree).get(&key).copied()
     }
 
-    /// At most `limit` keys from `from` to `to` (exclusive), ascending.
+    /// Returns up to `limit` keys in `from..to`, in ascending order.
     pub(crate) fn keys(&self, tree: Tree, from: Key, to: Key, limit: usize) -> Vec<Key> {
         if from >= to {
             return Vec::new();
@@ -64,18 +68,18 @@ impl Index {
         self.tree(tree).last_key_value().map(|(key, _)| *key)
     }
 
-    /// What is in that segment. Looks at all keys of the tree.
+    /// Returns the keys of `tree` whose values are in `segment`. Scans the whole tree.
     pub(crate) fn in_segment(&self, tree: Tree, segment: u64) -> Vec<(Key, ValueLocation)> {
-        let all = self.tree(tree).iter();
-        let here = all.filter(|(_, place)| place.segment == segment);
-        here.map(|(key, place)| (*key, *place)).collect()
+        let entries = self.tree(tree).iter();
+        let matching = entries.filter(|(_, location)| location.segment == segment);
+        matching.map(|(key, location)| (*key, *location)).collect()
     }
 
     fn tree(&self, tree: Tree) -> &BTreeMap<Key, ValueLocation> {
-        &self.trees[tree.number()]
+        &self.trees[tree.index()]
     }
 
     fn tree_mut(&mut self, tree: Tree) -> &mut BTreeMap<Key, ValueLocation> {
-        &mut self.trees[tree.number()]
+        &mut self.trees[tree.index()]
     }
 }

@@ -1,19 +1,20 @@
-/// Keys of this crate are short: one is kept as a number that sorts like its bytes, with its
-/// length in the last of them.
+//! A compact, allocation-free key type for the segment engine's in-memory index.
+
+/// A key of up to 15 bytes, packed into an integer that sorts like the original bytes. The key is
+/// padded with zeroes, and the last byte holds its length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key(u128);
 
-/// Longer ones are refused.
 const MAX_KEY_BYTES: usize = 15;
 
 impl Key {
-    /// None if it is too long.
+    /// Returns `None` if `bytes` is longer than `MAX_KEY_BYTES`.
     pub(crate) fn new(bytes: &[u8]) -> Option<Self> {
-        (bytes.len() <= MAX_KEY_BYTES).then(|| Self::bound(bytes))
+        (bytes.len() <= MAX_KEY_BYTES).then(|| Self::range_bound(bytes))
     }
 
-    /// Where the bytes would stand among the keys, however long they are.
-    pub(crate) fn bound(bytes: &[u8]) -> Self {
+    /// Converts bytes of any length into a range bound that sorts correctly among valid keys.
+    pub(crate) fn range_bound(bytes: &[u8]) -> Self {
         let mut key = [0; MAX_KEY_BYTES + 1];
         let length = bytes.len().min(MAX_KEY_BYTES);
         key[..length].copy_from_slice(&bytes[..length]);
@@ -36,18 +37,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_sort_like_their_bytes(
-            one in prop::collection::vec(0..3_u8, 0..20),
-            other in prop::collection::vec(0..3_u8, 0..=MAX_KEY_BYTES),
+        fn key_order_matches_byte_order(
+            bound_bytes in prop::collection::vec(0..3_u8, 0..20),
+            key_bytes in prop::collection::vec(0..3_u8, 0..=MAX_KEY_BYTES),
         ) {
-            let key = Key::new(&other).unwrap();
-            prop_assert_eq!(&key.to_bytes(), &other);
-            if one.len() <= MAX_KEY_BYTES || one[..MAX_KEY_BYTES] != other[..] {
-                prop_assert_eq!(Key::bound(&one).cmp(&key), one.cmp(&other));
+            let key = Key::new(&key_bytes).unwrap();
+            prop_assert_eq!(&key.to_bytes(), &key_bytes);
+            if bound_bytes.len() <= MAX_KEY_BYTES || bound_bytes[..MAX_KEY_BYTES] != key_bytes[..] {
+                prop_assert_eq!(Key::range_bound(&bound_bytes).cmp(&key), bound_bytes.cmp(&key_bytes));
             } else {
-                prop_assert!(Key::bound(&one) > key);
+                prop_assert!(Key::range_bound(&bound_bytes) > key);
             }
-            prop_assert_eq!(Key::new(&one).is_some(), one.len() <= MAX_KEY_BYTES);
+            prop_assert_eq!(Key::new(&bound_bytes).is_some(), bound_bytes.len() <= MAX_KEY_BYTES);
         }
     }
 }

@@ -1,12 +1,16 @@
-//! An engine for what is written once, read seldom and forgotten in order: a log of
-//! segment files, whose blocks were written before they are needed, so that a sync is one
-//! write and changes nothing else on the disk. See `docs/adr/0030`.
+//! A log-structured storage engine for data that is written once, rarely read, and deleted oldest
+//! first. See `docs/adr/0030`.
 //!
-//! ```text
-//! write ── frame in memory ── sync: one write, straight to the disk ──> newest segment
-//!                 └── index: key -> place ── get, range                     ...
-//! no key of the log is left in it: what else is, is written anew, the file used again <── oldest
-//! ```
+//! Writes are buffered in a *frame*, which a sync appends to the newest *segment* file. Segments
+//! are filled with zeroes in advance, so the append is one direct write that changes no file system
+//! metadata. When the oldest segment holds no more Raft log entries, its other live values are
+//! rewritten and the file is reused.
+//!
+//! - `state`: the write path and segment reclamation.
+//! - `frame`, `file`: the on-disk format and block-aligned file I/O.
+//! - `index`, `key`: the in-memory map from keys to value locations.
+//! - `replay`: rebuilding the index at startup.
+//! - `spares`: preallocating and recycling segment files.
 
 mod file;
 pub(crate) mod frame;
@@ -22,25 +26,25 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::segments::key::Key;
 use crate::segments::state::State;
-use crate::{Engine, Pair, StoreError, Tree, Write, disk};
+use crate::{Engine, KeyValue, StoreError, Tree, Write, disk};
 
 /// Extension of the staging directory in which a set of engines is created.
-const STAGING: &str = "unfinished";
+const STAGING_EXTENSION: &str = "unfinished";
 
-/// What may be chosen about the files.
+/// Sizes of the segment files.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentOptions {
-    /// A segment is twice as large as the one before, from the first of these sizes to the
-    /// second.
-    pub first_bytes: u32,
-    pub largest_bytes: u32,
+    /// Size of the first segment. Each later one is twice as large as its predecessor.
+    pub initial_segment_bytes: u32,
+    /// Size at which segments stop doubling.
+    pub max_segment_bytes: u32,
 }
 
 impl Default for SegmentOptions {
     fn default() -> Self {
         Self {
-            first_bytes: 1 << 20,
-            largest_bytes: 64 << 20,
+            initial_segment_bytes: 1 << 20,
+            max_segment_bytes: 64 << 20,
         }
     }
 }
@@ -53,14 +57,14 @@ pub struct SegmentEngine {
 }
 
 impl SegmentEngine {
-    /// Opens what is in the directory, or begins with nothing.
+    /// Opens the engine in `directory`, or creates an empty one.
     pub fn open(directory: &Path) -> Result<Self, StoreError> {
         Self::open_with(directory, SegmentOptions::default())
     }
 
     pub fn open_with(directory: &Path, options: SegmentOptions) -> Result<Self, StoreError> {
-        disk::create_durably(directory)?;
-        // A killed process may have renamed a file and synced nothing.
+        disk::create_dir_durably(directory)?;
+        // A killed process may have renamed a file without syncing the directory.
         disk::sync_file(directory)?;
         Ok(Self {
             directory: directory.to_owned(),
@@ -69,19 +73,20 @@ impl SegmentEngine {
         })
     }
 
-    /// Allows [`Self::open_several`] to create engines in `directory`, once.
-    pub fn reserve_several(directory: &Path) -> Result<(), StoreError> {
-        disk::create_durably(&directory.with_extension(STAGING))
+    /// Allows [`Self::open_shards`] to create engines in `directory`, once.
+    pub fn reserve_shards(directory: &Path) -> Result<(), StoreError> {
+        disk::create_dir_durably(&directory.with_extension(STAGING_EXTENSION))
     }
 
-    /// Opens `count` engines below `directory`. The first call after [`Self::reserve_several`]
-    /// creates all of them atomically; at any other time a missing engine is corruption.
-    pub fn open_several(directory: &Path, count: u8) -> Result<Vec<Self>, StoreError> {
-        let names = || (0..count).map(|number| number.to_string());
-        let staging = directory.with_extension(STAGING);
+    /// Opens `count` engines in numbered subdirectories of `directory`. The first call after
+    /// [`Self::reserve_shards`] creates all of them atomically; at any other time a missing engine
+    /// is corruption.
+    pub fn open_shards(directory: &Path, count: u8) -> Result<Vec<Self>, StoreError> {
+        let names = || (0..count).map(|shard| shard.to_string());
+        let staging = directory.with_extension(STAGING_EXTENSION);
         if directory.exists() {
             // A killed process may not have synced the rename below.
-            disk::create_durably(directory)?;
+            disk::create_dir_durably(directory)?;
         } else if staging.exists() {
             for name in names() {
                 let path = staging.join(name);
@@ -92,7 +97,7 @@ impl SegmentEngine {
         }
         let open = |name: String| {
             let path = directory.join(name);
-            match path.is_dir() && !spares::segments(&path)?.is_empty() {
+            match path.is_dir() && !spares::list_segments(&path)?.is_empty() {
                 true => Self::open(&path),
                 false => Err(StoreError::corrupt(path.display(), "it is missing")),
             }
@@ -100,29 +105,31 @@ impl SegmentEngine {
         names().map(open).collect()
     }
 
-    /// Nobody can say what the disk holds after an error, so nothing is written any more.
-    fn change(
+    /// Runs a write or sync, unless an earlier one failed and left the disk in an unknown state.
+    fn mutate(
         &self,
-        change: impl FnOnce(&mut State) -> Result<(), StoreError>,
+        operation: impl FnOnce(&mut State) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let mut state = self.lock();
         if let Some(error) = self.failure.get() {
             return Err(error.clone());
         }
-        change(&mut state).map_err(|error| self.failure.get_or_init(|| error).clone())
+        operation(&mut state).map_err(|error| self.failure.get_or_init(|| error).clone())
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic half-way would be a bug that ends the node; reads do no harm until then.
+        // Ignore poisoning: a panic under the lock stops the node, and reads are harmless until
+        // then.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Read without the lock: writers go on meanwhile.
-    fn values(&self, tree: Tree, keys: Vec<Key>) -> Result<Vec<Pair>, StoreError> {
+    /// Locates the values under the lock, then reads them without it so that writers are not
+    /// blocked.
+    fn read_values(&self, tree: Tree, keys: Vec<Key>) -> Result<Vec<KeyValue>, StoreError> {
         let values: Vec<_> = {
             let state = self.lock();
-            let found = keys.into_iter().map(|key| (key, state.find(tree, key)));
-            found.collect()
+            let located = keys.into_iter().map(|key| (key, state.locate(tree, key)));
+            located.collect()
         };
         let values = values.into_iter();
         let values = values.filter_map(|(key, value)| Some((key, value?)));
@@ -134,19 +141,19 @@ impl SegmentEngine {
 
 impl Engine for SegmentEngine {
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
-        self.change(|state| state.write(&batch))
+        self.mutate(|state| state.write(&batch))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.change(State::sync)
+        self.mutate(State::sync)
     }
 
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let Some(key) = Key::new(key) else {
             return Ok(None);
         };
-        let found = self.lock().find(tree, key);
-        found.map(|value| value.read()).transpose()
+        let located = self.lock().locate(tree, key);
+        located.map(|value| value.read()).transpose()
     }
 
     fn range(
@@ -155,14 +162,14 @@ impl Engine for SegmentEngine {
         from: &[u8],
         to: &[u8],
         limit: usize,
-    ) -> Result<Vec<Pair>, StoreError> {
+    ) -> Result<Vec<KeyValue>, StoreError> {
         let keys = self.lock().keys(tree, from, to, limit);
-        self.values(tree, keys)
+        self.read_values(tree, keys)
     }
 
-    fn last(&self, tree: Tree) -> Result<Option<Pair>, StoreError> {
+    fn last(&self, tree: Tree) -> Result<Option<KeyValue>, StoreError> {
         let key = self.lock().last(tree);
-        Ok(self.values(tree, key.into_iter().collect())?.pop())
+        Ok(self.read_values(tree, key.into_iter().collect())?.pop())
     }
 
     fn keys(

@@ -1,4 +1,7 @@
-//! What a start finds in the files.
+//! Startup recovery of the segment engine: replays the frames (atomic groups of writes) of all
+//! segment files in order to rebuild the index.
+//!
+//! A torn final frame is dropped. A gap, or the loss of an acknowledged frame, is corruption.
 
 use std::path::Path;
 
@@ -6,16 +9,18 @@ use crate::StoreError;
 use crate::segments::SegmentOptions;
 use crate::segments::file::SegmentFile;
 use crate::segments::frame::{
-    BLOCK_BYTES, FrameHead, HeadError, SegmentHead, Stored, VERSION, stored, whole_blocks,
+    BLOCK_BYTES, DecodedWrite, FrameHeader, HeaderError, SegmentHeader, VERSION, decode_writes,
+    round_up_to_block,
 };
 use crate::segments::index::ValueLocation;
-use crate::segments::spares::{SpareSegments, segments};
+use crate::segments::spares::{SpareSegments, list_segments};
 use crate::segments::state::{Segment, State};
 use crate::watermark::Watermark;
 
+/// Recovers the engine state from `directory`, creating the first segment if there is none.
 pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, StoreError> {
-    let paths = segments(directory)?;
-    // Checked before anything is removed.
+    let paths = list_segments(directory)?;
+    // Validate all segment headers before any file is removed.
     let files = paths.iter().map(|path| open_segment(path));
     let files = files.collect::<Result<Vec<_>, _>>()?;
     // Created before the first segment, so segments without a watermark mean that it was lost.
@@ -24,96 +29,97 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
     }
     let watermark = Watermark::open(directory)?;
     let mut state = State::new(SpareSegments::open(directory, options)?, watermark);
-    let mut next: Option<(u64, u64)> = None;
+    let mut expected: Option<(u64, u64)> = None;
     for segment in files {
-        let SegmentHead {
+        let SegmentHeader {
             number,
             first_frame,
             ..
-        } = segment.head;
-        if let Some((next_number, next_frame)) = next
+        } = segment.header;
+        if let Some((next_number, next_frame)) = expected
             && (number, first_frame) != (next_number, next_frame)
         {
             let detail = format!(
-                "it begins with frame {first_frame}, and frame {next_frame} was to follow in \
-                 segment {next_number}"
+                "it starts with frame {first_frame}, but frame {next_frame} in segment \
+                 {next_number} was expected"
             );
             return Err(StoreError::corrupt(segment.file.path().display(), detail));
         }
-        let frames = replay(&mut state, segment)?;
-        next = Some((number + 1, frames));
+        let following_frame = replay_segment(&mut state, segment)?;
+        expected = Some((number + 1, following_frame));
     }
     state.check_complete(directory)?;
-    state.begin()?;
+    state.prepare_for_writes()?;
     Ok(state)
 }
 
 fn open_segment(path: &Path) -> Result<Segment, StoreError> {
     let file = SegmentFile::open(path)?;
-    let place = || path.display().to_string();
-    let head = SegmentHead::decode(&file.read(0, BLOCK_BYTES.min(file.bytes()))?);
-    match head {
-        Ok(head) => Ok(Segment::new(head, file)),
-        Err(HeadError::Newer { version }) => Err(StoreError::NewerFormat {
-            place: place(),
+    let location = || path.display().to_string();
+    let header = SegmentHeader::decode(&file.read(0, BLOCK_BYTES.min(file.size()))?);
+    match header {
+        Ok(header) => Ok(Segment::new(header, file)),
+        Err(HeaderError::NewerVersion { version }) => Err(StoreError::NewerFormat {
+            location: location(),
             found: version,
-            known: VERSION,
+            supported: VERSION,
         }),
-        Err(HeadError::Damaged) => {
-            let detail = "it does not begin like a segment";
-            Err(StoreError::corrupt(place(), detail))
+        Err(HeaderError::Corrupt) => {
+            let detail = "its segment header is invalid";
+            Err(StoreError::corrupt(location(), detail))
         }
     }
 }
 
-/// Returns the number of the frame that follows.
-fn replay(state: &mut State, segment: Segment) -> Result<u64, StoreError> {
-    let (head, file) = (segment.head, std::sync::Arc::clone(&segment.file));
-    // Its process may have been killed before the disk had all that can be read.
+/// Applies the frames of `segment` to `state`, and returns the number of the next frame.
+fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError> {
+    let (header, file) = (segment.header, std::sync::Arc::clone(&segment.file));
+    // The previous process may have been killed before all readable data was durable.
     file.sync()?;
-    let bytes = file.read(0, file.bytes())?;
-    state.add(segment);
-    let (mut at, mut next) = (BLOCK_BYTES, head.first_frame);
+    let bytes = file.read(0, file.size())?;
+    state.push_replayed_segment(segment);
+    let (mut offset, mut next_frame) = (BLOCK_BYTES, header.first_frame);
     let corrupt = |detail: String| StoreError::corrupt(file.path().display(), detail);
     while let Some(frame) = bytes
-        .get(at..)
-        .and_then(|rest| FrameHead::find(rest, head.salt))
-        && frame.number == next
-        && let Some(writes) = frame.writes(&bytes[at..], head.salt)
+        .get(offset..)
+        .and_then(|rest| FrameHeader::decode(rest, header.salt))
+        && frame.number == next_frame
+        && let Some(body) = frame.verified_body(&bytes[offset..], header.salt)
     {
-        let Some(stored) = stored(writes) else {
-            return Err(corrupt(format!("frame {next} holds no writes")));
+        let Some(decoded) = decode_writes(body) else {
+            return Err(corrupt(format!("frame {next_frame} is malformed")));
         };
-        for write in stored {
+        for write in decoded {
             match write {
-                Stored::Put {
+                DecodedWrite::Put {
                     tree,
                     key,
-                    at: within,
+                    offset: value_offset,
                     length,
                 } => state.put(
                     tree,
                     key,
-                    ValueLocation::new(head.number, at + within, length),
+                    ValueLocation::new(header.number, offset + value_offset, length),
                 ),
-                Stored::Remove { tree, key } => state.remove(tree, key),
+                DecodedWrite::Remove { tree, key } => state.remove(tree, key),
             }
         }
-        at += whole_blocks(frame.length);
-        next += 1;
+        offset += round_up_to_block(frame.length);
+        next_frame += 1;
     }
-    // Only the last frame can be half written: it was waited for.
-    let rest = bytes.get(at..).unwrap_or_default().chunks(BLOCK_BYTES);
-    let later = rest
+    // Only the last frame can be torn, because each is durable before the next is written. A valid
+    // frame further on therefore means corruption.
+    let rest = bytes.get(offset..).unwrap_or_default().chunks(BLOCK_BYTES);
+    let later_frame = rest
         .skip(1)
-        .find_map(|block| FrameHead::find(block, head.salt));
-    if let Some(later) = later {
+        .find_map(|block| FrameHeader::decode(block, header.salt));
+    if let Some(later_frame) = later_frame {
         let detail = format!(
-            "frame {next} is damaged, and frame {} is there",
-            later.number
+            "frame {next_frame} is damaged, but the later frame {} exists",
+            later_frame.number
         );
         return Err(corrupt(detail));
     }
-    state.go_on_at(at, next);
-    Ok(next)
+    state.set_write_position(offset, next_frame);
+    Ok(next_frame)
 }

@@ -1,3 +1,6 @@
+//! Creates, recycles and names the files of the segment engine. At most one spare file is kept
+//! ready, so that starting a new segment does not usually wait for a file to be zero-filled.
+
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -5,150 +8,162 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use crate::StoreError;
-use crate::disk::{failed, read_directory, rename};
+use crate::disk::{io_error, read_directory, rename};
 use crate::segments::SegmentOptions;
 use crate::segments::file::SegmentFile;
-use crate::segments::frame::SegmentHead;
+use crate::segments::frame::SegmentHeader;
 
-const SPARE: &str = "spare";
-const SEGMENT: &str = "segment";
+const SPARE_EXTENSION: &str = "spare";
+const SEGMENT_EXTENSION: &str = "segment";
 
-/// Files for segments to come: one that is done with, or one that is being filled with zeroes
-/// while the newest segment still has room.
+/// Supplies the file for the next segment: either a recycled segment, or a new file that is
+/// zero-filled in the background while the newest segment still has space.
 #[derive(Debug)]
 pub(crate) struct SpareSegments {
     directory: PathBuf,
     options: SegmentOptions,
-    /// How large the next one is made.
-    next_bytes: usize,
-    ready: Option<PathBuf>,
-    being_made: Option<JoinHandle<Result<PathBuf, StoreError>>>,
-    /// Names are not used twice.
-    made: u64,
+    /// Size in bytes of the next file to create.
+    next_size: usize,
+    recycled: Option<PathBuf>,
+    /// The thread that is zero-filling a new file, if any.
+    preallocation: Option<JoinHandle<Result<PathBuf, StoreError>>>,
+    /// Gives each spare file a unique name.
+    name_counter: u64,
 }
 
 impl SpareSegments {
-    /// Removes what an earlier process had in stock.
+    /// Deletes any spare files left by an earlier process.
     pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<Self, StoreError> {
         for entry in read_directory(directory)? {
             let path = entry
-                .map_err(|error| failed("read", directory, &error))?
+                .map_err(|error| io_error("read", directory, &error))?
                 .path();
-            if path.extension().is_some_and(|it| it == SPARE) {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == SPARE_EXTENSION)
+            {
                 remove(&path)?;
             }
         }
         Ok(Self {
             directory: directory.to_owned(),
             options,
-            next_bytes: options.first_bytes as usize,
-            ready: None,
-            being_made: None,
-            made: 0,
+            next_size: options.initial_segment_bytes as usize,
+            recycled: None,
+            preallocation: None,
+            name_counter: 0,
         })
     }
 
-    /// There is a segment of that size: the next one is to be larger.
+    /// Makes the next file twice as large as an existing segment of `bytes`, up to the maximum
+    /// size.
     pub(crate) fn grow_from(&mut self, bytes: usize) {
-        let larger = bytes.saturating_mul(2);
-        let limit = self.options.largest_bytes as usize;
-        self.next_bytes = self.next_bytes.max(larger).min(limit);
+        let doubled = bytes.saturating_mul(2);
+        let limit = self.options.max_segment_bytes as usize;
+        self.next_size = self.next_size.max(doubled).min(limit);
     }
 
-    /// Has a file made if there is none.
-    pub(crate) fn prepare(&mut self) -> Result<(), StoreError> {
-        if self.ready.is_some() || self.being_made.is_some() {
+    /// Starts zero-filling a file in the background, unless there already is a spare.
+    pub(crate) fn start_preallocation(&mut self) -> Result<(), StoreError> {
+        if self.recycled.is_some() || self.preallocation.is_some() {
             return Ok(());
         }
-        let (path, bytes) = (self.new_path(), self.next_bytes);
+        let (path, bytes) = (self.next_spare_path(), self.next_size);
         let builder = thread::Builder::new().name(String::from("quorate-segment"));
-        let make = builder.spawn(move || make(&path, bytes).map(|()| path));
-        let make = make.map_err(|error| failed("prepare a file in", &self.directory, &error))?;
-        self.being_made = Some(make);
+        let handle = builder.spawn(move || create_zeroed(&path, bytes).map(|()| path));
+        let handle =
+            handle.map_err(|error| io_error("prepare a file in", &self.directory, &error))?;
+        self.preallocation = Some(handle);
         Ok(())
     }
 
-    /// A file with that head, and room for as many bytes after it.
-    pub(crate) fn take(
+    /// Creates a segment file of at least `min_bytes` with the given header, using the spare file
+    /// if it is large enough.
+    pub(crate) fn create_segment(
         &mut self,
-        head: SegmentHead,
-        least_bytes: usize,
+        header: SegmentHeader,
+        min_bytes: usize,
     ) -> Result<SegmentFile, StoreError> {
-        let spare = self.take_prepared().map(|path| SegmentFile::open(&path));
+        let spare = self.take_spare().map(|path| SegmentFile::open(&path));
         let spare = spare.transpose()?;
         let spare = match spare {
-            Some(spare) if spare.bytes() >= least_bytes => spare,
-            unfit => {
-                if let Some(unfit) = unfit {
-                    remove(unfit.path())?;
+            Some(spare) if spare.size() >= min_bytes => spare,
+            too_small => {
+                if let Some(too_small) = too_small {
+                    remove(too_small.path())?;
                 }
-                let path = self.new_path();
-                // A disk that is nearly full may have room for what is needed now.
-                make(&path, self.next_bytes.max(least_bytes))
-                    .or_else(|_| make(&path, least_bytes))?;
+                let path = self.next_spare_path();
+                // On a nearly full disk, fall back to the minimum size.
+                create_zeroed(&path, self.next_size.max(min_bytes))
+                    .or_else(|_| create_zeroed(&path, min_bytes))?;
                 SegmentFile::open(&path)?
             }
         };
-        spare.write(0, &head.encode())?;
-        let path = self.directory.join(name(head.number));
+        spare.write(0, &header.encode())?;
+        let path = self.directory.join(segment_file_name(header.number));
         rename(spare.path(), &path)?;
-        self.grow_from(spare.bytes());
+        self.grow_from(spare.size());
         SegmentFile::open(&path)
     }
 
-    /// The file is done with, unless somebody still reads it: then it is left to them.
-    pub(crate) fn give_back(&mut self, file: Arc<SegmentFile>) -> Result<(), StoreError> {
-        let has_one = self.ready.is_some() || self.being_made.is_some();
+    /// Keeps an obsolete segment as the spare file. Deletes it instead if it is too small, if there
+    /// already is a spare, or if a reader still holds it and must not see it overwritten.
+    pub(crate) fn recycle(&mut self, file: Arc<SegmentFile>) -> Result<(), StoreError> {
+        let has_spare = self.recycled.is_some() || self.preallocation.is_some();
         let file = match Arc::try_unwrap(file) {
-            Ok(file) if !has_one && file.bytes() >= self.next_bytes => file,
+            Ok(file) if !has_spare && file.size() >= self.next_size => file,
             Ok(file) => return remove(file.path()),
             Err(file) => return remove(file.path()),
         };
-        let path = self.new_path();
-        // It must not be found as a segment once it is written to.
+        let path = self.next_spare_path();
+        // Rename it first, so that recovery cannot mistake it for a segment once it is overwritten.
         rename(file.path(), &path)?;
-        self.ready = Some(path);
+        self.recycled = Some(path);
         Ok(())
     }
 
-    fn take_prepared(&mut self) -> Option<PathBuf> {
-        let Some(being_made) = self.being_made.take() else {
-            return self.ready.take();
+    fn take_spare(&mut self) -> Option<PathBuf> {
+        let Some(preallocation) = self.preallocation.take() else {
+            return self.recycled.take();
         };
-        match being_made.join() {
-            // It may have become possible since.
-            Ok(made) => made.ok(),
-            Err(_) => panic!("the thread that prepares segments panicked"),
+        match preallocation.join() {
+            // Ignore a failure: the caller creates a file itself, which may succeed by now.
+            Ok(result) => result.ok(),
+            Err(_) => panic!("the segment preallocation thread panicked"),
         }
     }
 
-    fn new_path(&mut self) -> PathBuf {
-        self.made += 1;
-        self.directory.join(format!("{}.{SPARE}", self.made))
+    fn next_spare_path(&mut self) -> PathBuf {
+        self.name_counter += 1;
+        self.directory
+            .join(format!("{}.{SPARE_EXTENSION}", self.name_counter))
     }
 }
 
 impl Drop for SpareSegments {
     fn drop(&mut self) {
-        if let Some(being_made) = self.being_made.take() {
-            // What it made, or why not, is of no use any more.
-            let _ = being_made.join();
+        if let Some(preallocation) = self.preallocation.take() {
+            // The file is no longer needed, so the result does not matter.
+            let _ = preallocation.join();
         }
     }
 }
 
-pub(crate) fn name(number: u64) -> String {
-    format!("{number:016x}.{SEGMENT}")
+pub(crate) fn segment_file_name(number: u64) -> String {
+    format!("{number:016x}.{SEGMENT_EXTENSION}")
 }
 
-/// The segments in the directory, oldest first.
-pub(crate) fn segments(directory: &Path) -> Result<Vec<PathBuf>, StoreError> {
+/// Lists the segment files in `directory`, oldest first.
+pub(crate) fn list_segments(directory: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let mut paths = Vec::new();
     for entry in read_directory(directory)? {
         let path = entry
-            .map_err(|error| failed("read", directory, &error))?
+            .map_err(|error| io_error("read", directory, &error))?
             .path();
-        if path.extension().is_some_and(|it| it == SEGMENT) {
+        if path
+            .extension()
+            .is_some_and(|extension| extension == SEGMENT_EXTENSION)
+        {
             paths.push(path);
         }
     }
@@ -156,27 +171,27 @@ pub(crate) fn segments(directory: &Path) -> Result<Vec<PathBuf>, StoreError> {
     Ok(paths)
 }
 
-/// Zeroes that are written, not promised: a block that has its place needs no note in the
-/// file system when it is written to.
-fn make(path: &Path, bytes: usize) -> Result<(), StoreError> {
-    const CHUNK: &[u8] = &[0; 256 << 10];
-    let make = || {
+/// Creates a file of `bytes` zeroes. They are really written, unlike with `fallocate`, so that
+/// overwriting a block later needs no file system metadata update.
+fn create_zeroed(path: &Path, bytes: usize) -> Result<(), StoreError> {
+    const ZEROES: &[u8] = &[0; 256 << 10];
+    let write_zeroes = || {
         let mut file = File::create(path)?;
-        let mut left = bytes;
-        while left > 0 {
-            let length = left.min(CHUNK.len());
-            file.write_all(&CHUNK[..length])?;
-            left -= length;
+        let mut remaining = bytes;
+        while remaining > 0 {
+            let length = remaining.min(ZEROES.len());
+            file.write_all(&ZEROES[..length])?;
+            remaining -= length;
         }
         file.sync_all()
     };
-    make().map_err(|error| {
-        // Half of a file helps nobody, and takes room from others.
+    write_zeroes().map_err(|error| {
+        // Delete the partial file, which would only waste disk space.
         let _ = fs::remove_file(path);
-        failed("write", path, &error)
+        io_error("write", path, &error)
     })
 }
 
 fn remove(path: &Path) -> Result<(), StoreError> {
-    fs::remove_file(path).map_err(|error| failed("remove", path, &error))
+    fs::remove_file(path).map_err(|error| io_error("remove", path, &error))
 }

@@ -1,149 +1,162 @@
+//! Mutable state of the segment engine: buffers writes in a frame (an atomic group of writes),
+//! appends frames to the newest segment file, and reclaims old segments.
+//!
+//! Segments are reclaimed strictly oldest first, and only after their live values have been durably
+//! rewritten.
+
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::segments::file::SegmentFile;
-use crate::segments::frame::{BLOCK_BYTES, Frame, SegmentHead, whole_blocks};
+use crate::segments::frame::{BLOCK_BYTES, Frame, SegmentHeader, round_up_to_block};
 use crate::segments::index::{Index, ValueLocation};
 use crate::segments::key::Key;
 use crate::segments::spares::SpareSegments;
 use crate::watermark::Watermark;
 use crate::{StoreError, Tree, Write};
 
-/// A frame that has become as large as this is written without being asked for.
-const FRAME_BYTES: usize = 4 << 20;
+/// The pending frame is written without waiting for a sync if a batch would grow it past this size.
+const MAX_FRAME_BYTES: usize = 4 << 20;
 
-/// What is left in a segment is written anew if it is no more than this part of it: what is
-/// gained is more than what it costs, so that comes to an end.
-const LEFT_PART: usize = 4;
+/// A segment is reclaimed only if its live values take at most `1 / RECLAIM_LIVE_DIVISOR` of it.
+/// Rewriting them then costs less space than it frees, so reclamation terminates.
+const RECLAIM_LIVE_DIVISOR: usize = 4;
 
 pub(crate) struct State {
-    /// Oldest first; there is always one.
+    /// Oldest first. Never empty once the engine is open.
     segments: VecDeque<Segment>,
     index: Index,
-    /// What was written and is on no disk yet.
+    /// Writes that have not reached the disk yet.
     frame: Frame,
+    /// The number that the pending frame will be given.
     next_frame: u64,
-    /// Where in the newest segment the frame goes.
-    at: usize,
+    /// The offset in the newest segment at which the pending frame will be written.
+    write_offset: usize,
     spares: SpareSegments,
     watermark: Watermark,
 }
 
 #[derive(Debug)]
 pub(crate) struct Segment {
-    pub(crate) head: SegmentHead,
+    pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<SegmentFile>,
-    /// How many keys of the log have their value here.
-    log_keys: usize,
-    /// What the values of all other keys come to that have them here.
-    other_bytes: usize,
+    /// Number of live keys of the `Log` tree whose values are in this segment.
+    live_log_keys: usize,
+    /// Total size of the live values of the other trees in this segment.
+    live_other_bytes: usize,
 }
 
-/// A value that was found, not read.
-pub(crate) enum Value {
-    Held(Vec<u8>),
-    Stored {
+/// A located value, which can be read without holding the engine's lock.
+pub(crate) enum ValueRef {
+    /// Copied from the pending frame.
+    Buffered(Vec<u8>),
+    OnDisk {
         file: Arc<SegmentFile>,
-        place: ValueLocation,
+        location: ValueLocation,
     },
 }
 
-impl Value {
+impl ValueRef {
     pub(crate) fn read(self) -> Result<Vec<u8>, StoreError> {
         match self {
-            Self::Held(value) => Ok(value),
-            Self::Stored { file, place } => file.read(place.at as usize, place.length as usize),
+            Self::Buffered(value) => Ok(value),
+            Self::OnDisk { file, location } => {
+                file.read(location.offset as usize, location.length as usize)
+            }
         }
     }
 }
 
 impl Segment {
-    pub(crate) fn new(head: SegmentHead, file: SegmentFile) -> Self {
+    pub(crate) fn new(header: SegmentHeader, file: SegmentFile) -> Self {
         Self {
-            head,
+            header,
             file: Arc::new(file),
-            log_keys: 0,
-            other_bytes: 0,
+            live_log_keys: 0,
+            live_other_bytes: 0,
         }
     }
 }
 
 impl State {
-    /// With nothing but the files; [`State::found`] says what is in them.
+    /// Creates a state without segments, to be filled by replaying the segment files.
     pub(crate) fn new(spares: SpareSegments, watermark: Watermark) -> Self {
         Self {
             segments: VecDeque::new(),
             index: Index::default(),
             frame: Frame::new(),
             next_frame: 0,
-            at: 0,
+            write_offset: 0,
             spares,
             watermark,
         }
     }
 
-    /// Appends a segment that was read up to `at`, with this frame to come next.
-    pub(crate) fn add(&mut self, segment: Segment) {
-        self.spares.grow_from(segment.file.bytes());
+    /// Registers an existing segment as the newest, before its frames are replayed.
+    pub(crate) fn push_replayed_segment(&mut self, segment: Segment) {
+        self.spares.grow_from(segment.file.size());
         self.segments.push_back(segment);
     }
 
-    pub(crate) fn go_on_at(&mut self, at: usize, next_frame: u64) {
-        (self.at, self.next_frame) = (at, next_frame);
+    pub(crate) fn set_write_position(&mut self, write_offset: usize, next_frame: u64) {
+        (self.write_offset, self.next_frame) = (write_offset, next_frame);
     }
 
     /// Fails if the replayed segments lack acknowledged frames at either end.
     pub(crate) fn check_complete(&self, directory: &Path) -> Result<(), StoreError> {
-        let first = self.watermark.first_segment();
+        let first_required = self.watermark.first_segment();
         if self
             .segments
             .front()
-            .is_some_and(|oldest| oldest.head.number > first)
+            .is_some_and(|oldest| oldest.header.number > first_required)
         {
-            let detail = format!("segment {first} is missing");
+            let detail = format!("segment {first_required} is missing");
             return Err(StoreError::corrupt(directory.display(), detail));
         }
         self.watermark.check(directory, self.next_frame)
     }
 
-    /// Begins the first segment if there is none.
-    pub(crate) fn begin(&mut self) -> Result<(), StoreError> {
+    /// Creates the first segment if there is none; otherwise preallocates the next file if it is
+    /// due.
+    pub(crate) fn prepare_for_writes(&mut self) -> Result<(), StoreError> {
         match self.segments.is_empty() {
             true => self.add_segment(0),
-            false => self.prepare(),
+            false => self.preallocate_if_half_full(),
         }
     }
 
-    pub(crate) fn put(&mut self, tree: Tree, key: Key, place: ValueLocation) {
-        let before = self.index.put(tree, key, place);
-        self.forget(tree, before);
-        if let Some(segment) = self.segment_mut(place.segment) {
-            segment.count(tree, place);
+    pub(crate) fn put(&mut self, tree: Tree, key: Key, location: ValueLocation) {
+        let previous = self.index.put(tree, key, location);
+        self.mark_dead(tree, previous);
+        if let Some(segment) = self.segment_mut(location.segment) {
+            segment.add_live_value(tree, location);
         }
     }
 
     pub(crate) fn remove(&mut self, tree: Tree, key: Key) {
-        let before = self.index.remove(tree, key);
-        self.forget(tree, before);
+        let previous = self.index.remove(tree, key);
+        self.mark_dead(tree, previous);
     }
 
-    pub(crate) fn find(&self, tree: Tree, key: Key) -> Option<Value> {
-        let place = self.index.get(tree, key)?;
-        let segment = self.segment(place.segment)?;
-        let at = place.at as usize;
-        if Some(place.segment) == self.newest().map(|it| it.head.number) && at >= self.at {
-            let begin = at - self.at;
-            let value = &self.frame.bytes()[begin..begin + place.length as usize];
-            return Some(Value::Held(value.to_vec()));
+    pub(crate) fn locate(&self, tree: Tree, key: Key) -> Option<ValueRef> {
+        let location = self.index.get(tree, key)?;
+        let segment = self.segment(location.segment)?;
+        let offset = location.offset as usize;
+        if Some(location.segment) == self.newest().map(|newest| newest.header.number)
+            && offset >= self.write_offset
+        {
+            let frame_offset = offset - self.write_offset;
+            let value = &self.frame.bytes()[frame_offset..frame_offset + location.length as usize];
+            return Some(ValueRef::Buffered(value.to_vec()));
         }
         let file = Arc::clone(&segment.file);
-        Some(Value::Stored { file, place })
+        Some(ValueRef::OnDisk { file, location })
     }
 
     pub(crate) fn keys(&self, tree: Tree, from: &[u8], to: &[u8], limit: usize) -> Vec<Key> {
-        let [from, to] = [from, to].map(Key::bound);
+        let [from, to] = [from, to].map(Key::range_bound);
         self.index.keys(tree, from, to, limit)
     }
 
@@ -151,97 +164,102 @@ impl State {
         self.index.last(tree)
     }
 
-    /// All of them go into one frame, which is there as a whole or not at all.
+    /// Adds `batch` to the pending frame. A batch never spans frames, which makes it atomic.
     pub(crate) fn write(&mut self, batch: &[Write]) -> Result<(), StoreError> {
-        let length = batch.iter().map(Frame::length_of).sum();
-        self.make_room(length)?;
+        let length = batch.iter().map(Frame::encoded_len).sum();
+        self.ensure_capacity(length)?;
         for write in batch {
-            let (segment, at) = (self.newest_number(), self.at + self.frame.len());
+            let (segment, offset) = (self.newest_number(), self.write_offset + self.frame.len());
             self.frame.push(write);
             match write {
                 Write::Put { tree, key, value } => {
-                    let at = at + Frame::length_of(write) - value.len();
-                    let place = ValueLocation::new(segment, at, value.len());
-                    self.put(*tree, short(key), place);
+                    let offset = offset + Frame::encoded_len(write) - value.len();
+                    let location = ValueLocation::new(segment, offset, value.len());
+                    self.put(*tree, to_index_key(key), location);
                 }
-                Write::Remove { tree, key } => self.remove(*tree, short(key)),
+                Write::Remove { tree, key } => self.remove(*tree, to_index_key(key)),
             }
         }
         Ok(())
     }
 
-    /// Returns when all that was written is durable.
+    /// Makes all writes durable, then reclaims obsolete segments.
     pub(crate) fn sync(&mut self) -> Result<(), StoreError> {
         self.flush()?;
         self.watermark.advance(self.next_frame)?;
-        self.free_oldest()?;
-        self.prepare()
+        self.reclaim_oldest_segments()?;
+        self.preallocate_if_half_full()
     }
 
-    /// Has the next file made in time.
-    fn prepare(&mut self) -> Result<(), StoreError> {
+    /// Starts preallocating the next segment file once the newest is more than half full.
+    fn preallocate_if_half_full(&mut self) -> Result<(), StoreError> {
         let Some(newest) = self.newest() else {
             return Ok(());
         };
-        match self.at > newest.file.bytes() / 2 {
-            true => self.spares.prepare(),
+        match self.write_offset > newest.file.size() / 2 {
+            true => self.spares.start_preallocation(),
             false => Ok(()),
         }
     }
 
+    /// Durably writes the pending frame to the newest segment.
     fn flush(&mut self) -> Result<(), StoreError> {
         if self.frame.is_empty() {
             return Ok(());
         }
         let Some(newest) = self.segments.back() else {
-            panic!("a frame without a segment");
+            panic!("there is no segment to write the pending frame to");
         };
-        let sealed = self.frame.seal(self.next_frame, newest.head.salt);
-        newest.file.write(self.at, sealed)?;
-        self.at += sealed.len();
+        let encoded = self.frame.finish(self.next_frame, newest.header.salt);
+        newest.file.write(self.write_offset, encoded)?;
+        self.write_offset += encoded.len();
         self.next_frame += 1;
         self.frame.clear();
         Ok(())
     }
 
-    fn make_room(&mut self, length: usize) -> Result<(), StoreError> {
-        let room = self.newest().map_or(0, |newest| newest.file.bytes()) - self.at;
+    /// Ensures that the pending frame can take `length` more bytes, by flushing it or starting a
+    /// new segment if necessary.
+    fn ensure_capacity(&mut self, length: usize) -> Result<(), StoreError> {
+        let available = self.newest().map_or(0, |newest| newest.file.size()) - self.write_offset;
         let needed = self.frame.len() + length;
-        if !self.frame.is_empty() && (needed > FRAME_BYTES || whole_blocks(needed) > room) {
+        if !self.frame.is_empty()
+            && (needed > MAX_FRAME_BYTES || round_up_to_block(needed) > available)
+        {
             self.flush()?;
-            return self.make_room(length);
+            return self.ensure_capacity(length);
         }
-        match whole_blocks(needed) > room {
+        match round_up_to_block(needed) > available {
             true => self.add_segment(needed),
             false => Ok(()),
         }
     }
 
-    /// With room for a frame of that length.
+    /// Starts a new segment with space for a frame of `length` bytes.
     fn add_segment(&mut self, length: usize) -> Result<(), StoreError> {
-        let head = SegmentHead {
-            number: self.newest().map_or(1, |newest| newest.head.number + 1),
+        let header = SegmentHeader {
+            number: self.newest().map_or(1, |newest| newest.header.number + 1),
             first_frame: self.next_frame,
             salt: RandomState::new().hash_one(self.next_frame),
         };
-        let least = BLOCK_BYTES + whole_blocks(length);
-        let file = self.spares.take(head, least)?;
-        self.segments.push_back(Segment::new(head, file));
-        self.at = BLOCK_BYTES;
+        let min_bytes = BLOCK_BYTES + round_up_to_block(length);
+        let file = self.spares.create_segment(header, min_bytes)?;
+        self.segments.push_back(Segment::new(header, file));
+        self.write_offset = BLOCK_BYTES;
         Ok(())
     }
 
-    /// Lets go of the oldest segments, one after the other: a removal in one of them is of no
-    /// use any more only when nothing older is left.
-    fn free_oldest(&mut self) -> Result<(), StoreError> {
+    /// Reclaims segments in order of age. A segment's removal records are needed for as long as an
+    /// older segment may hold the removed values.
+    fn reclaim_oldest_segments(&mut self) -> Result<(), StoreError> {
         while let Some(oldest) = self.segments.front()
             && self.segments.len() > 1
-            && oldest.is_worth_freeing()
+            && oldest.is_reclaimable()
         {
-            let (number, file) = (oldest.head.number, Arc::clone(&oldest.file));
+            let (number, file) = (oldest.header.number, Arc::clone(&oldest.file));
             for tree in [Tree::Meta, Tree::Snapshot] {
-                for (key, place) in self.index.in_segment(tree, number) {
-                    let value = file.read(place.at as usize, place.length as usize)?;
+                for (key, location) in self.index.in_segment(tree, number) {
+                    let value = file.read(location.offset as usize, location.length as usize)?;
                     let key = key.to_bytes();
                     self.write(&[Write::Put { tree, key, value }])?;
                 }
@@ -250,20 +268,24 @@ impl State {
             self.watermark
                 .release_segments_through(number, self.next_frame)?;
             drop(file);
-            let Some(freed) = self.segments.pop_front() else {
+            let Some(reclaimed) = self.segments.pop_front() else {
                 break;
             };
-            assert!(freed.is_empty(), "{freed:?} was to be empty");
-            self.spares.give_back(freed.file)?;
+            assert!(
+                reclaimed.is_empty(),
+                "reclaimed segment still has live values: {reclaimed:?}"
+            );
+            self.spares.recycle(reclaimed.file)?;
         }
         Ok(())
     }
 
-    fn forget(&mut self, tree: Tree, place: Option<ValueLocation>) {
-        if let Some(place) = place
-            && let Some(segment) = self.segment_mut(place.segment)
+    /// Subtracts an overwritten or removed value from its segment's live counts.
+    fn mark_dead(&mut self, tree: Tree, location: Option<ValueLocation>) {
+        if let Some(location) = location
+            && let Some(segment) = self.segment_mut(location.segment)
         {
-            segment.uncount(tree, place);
+            segment.remove_live_value(tree, location);
         }
     }
 
@@ -272,47 +294,47 @@ impl State {
     }
 
     fn newest_number(&self) -> u64 {
-        self.newest().map_or(0, |newest| newest.head.number)
+        self.newest().map_or(0, |newest| newest.header.number)
     }
 
     fn segment(&self, number: u64) -> Option<&Segment> {
-        let oldest = self.segments.front()?.head.number;
+        let oldest = self.segments.front()?.header.number;
         self.segments.get(usize::try_from(number - oldest).ok()?)
     }
 
     fn segment_mut(&mut self, number: u64) -> Option<&mut Segment> {
-        let oldest = self.segments.front()?.head.number;
-        let at = usize::try_from(number - oldest).ok()?;
-        self.segments.get_mut(at)
+        let oldest = self.segments.front()?.header.number;
+        let position = usize::try_from(number - oldest).ok()?;
+        self.segments.get_mut(position)
     }
 }
 
 impl Segment {
-    fn count(&mut self, tree: Tree, place: ValueLocation) {
+    fn add_live_value(&mut self, tree: Tree, location: ValueLocation) {
         match tree {
-            Tree::Log => self.log_keys += 1,
-            Tree::Meta | Tree::Snapshot => self.other_bytes += place.length as usize,
+            Tree::Log => self.live_log_keys += 1,
+            Tree::Meta | Tree::Snapshot => self.live_other_bytes += location.length as usize,
         }
     }
 
-    fn uncount(&mut self, tree: Tree, place: ValueLocation) {
+    fn remove_live_value(&mut self, tree: Tree, location: ValueLocation) {
         match tree {
-            Tree::Log => self.log_keys -= 1,
-            Tree::Meta | Tree::Snapshot => self.other_bytes -= place.length as usize,
+            Tree::Log => self.live_log_keys -= 1,
+            Tree::Meta | Tree::Snapshot => self.live_other_bytes -= location.length as usize,
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.log_keys == 0 && self.other_bytes == 0
+        self.live_log_keys == 0 && self.live_other_bytes == 0
     }
 
-    fn is_worth_freeing(&self) -> bool {
-        self.log_keys == 0 && self.other_bytes <= self.file.bytes() / LEFT_PART
+    fn is_reclaimable(&self) -> bool {
+        self.live_log_keys == 0 && self.live_other_bytes <= self.file.size() / RECLAIM_LIVE_DIVISOR
     }
 }
 
-/// All keys of this crate are short.
-fn short(key: &[u8]) -> Key {
+/// Panics if `key` is too long for the index. This crate never generates such keys.
+fn to_index_key(key: &[u8]) -> Key {
     match Key::new(key) {
         Some(key) => key,
         None => panic!("the key {key:02x?} is too long"),

@@ -1,5 +1,5 @@
-//! Damaged and lost records give typed errors: never a panic, never a wrong
-//! entry, never less than what was acknowledged.
+//! Tests that a damaged or missing record in the Raft store yields a typed error, and never a
+//! panic, a wrong entry or the silent loss of acknowledged data.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,26 +8,26 @@ use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _, Vote};
 use proptest::prelude::*;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
 
-use crate::common::{self, ChainMachine, Opened, entry, log_id, open_engine, payload};
+use crate::common::{self, HashChainMachine, TestStore, entry, log_id, open_store, payload};
 
-/// Tree, key, value.
+/// A stored record: its tree, key and value.
 type Record = (Tree, Vec<u8>, Vec<u8>);
 
-/// What happens to one record.
+/// A way to corrupt the value of one record.
 #[derive(Clone, Debug)]
 enum Damage {
-    Flip { at: usize, mask: u8 },
-    Cut { at: usize },
-    Grow { bytes: Vec<u8> },
+    Flip { offset: usize, mask: u8 },
+    Truncate { offset: usize },
+    Append { bytes: Vec<u8> },
     Replace { bytes: Vec<u8> },
 }
 
-fn damages() -> impl Strategy<Value = Damage> {
+fn damage_strategy() -> impl Strategy<Value = Damage> {
     let bytes = || prop::collection::vec(any::<u8>(), 0..200);
     prop_oneof![
-        4 => (any::<usize>(), 1..=u8::MAX).prop_map(|(at, mask)| Damage::Flip { at, mask }),
-        2 => any::<usize>().prop_map(|at| Damage::Cut { at }),
-        1 => bytes().prop_map(|bytes| Damage::Grow { bytes }),
+        4 => (any::<usize>(), 1..=u8::MAX).prop_map(|(offset, mask)| Damage::Flip { offset, mask }),
+        2 => any::<usize>().prop_map(|offset| Damage::Truncate { offset }),
+        1 => bytes().prop_map(|bytes| Damage::Append { bytes }),
         2 => bytes().prop_map(|bytes| Damage::Replace { bytes }),
     ]
 }
@@ -36,13 +36,13 @@ impl Damage {
     fn apply(&self, mut value: Vec<u8>) -> Vec<u8> {
         let length = value.len().max(1);
         match self {
-            Self::Flip { at, mask } => {
-                if let Some(byte) = value.get_mut(at % length) {
+            Self::Flip { offset, mask } => {
+                if let Some(byte) = value.get_mut(offset % length) {
                     *byte ^= mask;
                 }
             }
-            Self::Cut { at } => value.truncate(at % length),
-            Self::Grow { bytes } => value.extend_from_slice(bytes),
+            Self::Truncate { offset } => value.truncate(offset % length),
+            Self::Append { bytes } => value.extend_from_slice(bytes),
             Self::Replace { bytes } => value.clone_from(bytes),
         }
         value
@@ -55,29 +55,29 @@ fn runtime() -> tokio::runtime::Runtime {
         .unwrap()
 }
 
-/// Entries 3 to 11, all committed; a snapshot at 7; a vote of term 3.
-fn healthy() -> &'static MemoryEngine {
+/// A store with the committed entries 3 to 11, a snapshot at index 7 and a vote for term 3.
+fn healthy_engine() -> &'static MemoryEngine {
     static ENGINE: OnceLock<MemoryEngine> = OnceLock::new();
     ENGINE.get_or_init(|| {
         let engine = Arc::new(MemoryEngine::new());
         runtime().block_on(async {
-            let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-            let log = &mut opened.log;
-            let entries = common::append(log, 1, 0..12).await;
+            let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+            let log = &mut store.log;
+            let entries = common::vote_and_append(log, 1, 0..12).await;
             let applied = entries.into_iter().take(8);
-            opened.states.apply(applied).await.unwrap();
-            opened.machine.write().unwrap().ballast = 300_000;
-            let mut builder = opened.states.get_snapshot_builder().await;
+            store.state_machine.apply(applied).await.unwrap();
+            store.machine.write().unwrap().snapshot_padding_bytes = 300_000;
+            let mut builder = store.state_machine.get_snapshot_builder().await;
             builder.build_snapshot().await.unwrap();
             drop(builder);
             log.purge(log_id(1, 2)).await.unwrap();
             log.save_committed(Some(log_id(1, 11))).await.unwrap();
-            // Everything before it is done when this is.
+            // Jobs run in order, so this also waits for the earlier ones.
             log.save_vote(&Vote::new_committed(3, 7)).await.unwrap();
-            opened.close();
-            // A start removes what was purged and is still there: no damage to that matters.
-            let shared = Arc::clone(&engine) as Arc<dyn Engine>;
-            open_engine(shared).unwrap().close();
+            store.close();
+            // Reopen to delete leftover purged entries, whose corruption would go unreported.
+            let dyn_engine = Arc::clone(&engine) as Arc<dyn Engine>;
+            open_store(dyn_engine).unwrap().close();
         });
         engine.after_crash()
     })
@@ -86,39 +86,43 @@ fn healthy() -> &'static MemoryEngine {
 fn records(engine: &MemoryEngine) -> Vec<Record> {
     let mut records = Vec::new();
     for tree in Tree::ALL {
-        let found = engine.range(tree, &[], &[0xff; 20], usize::MAX).unwrap();
-        records.extend(found.into_iter().map(|(key, value)| (tree, key, value)));
+        let pairs = engine.range(tree, &[], &[0xff; 20], usize::MAX).unwrap();
+        records.extend(pairs.into_iter().map(|(key, value)| (tree, key, value)));
     }
     records
 }
 
-/// What the store says of one changed record, at the start or when that record
-/// is read; if it says nothing, everything has to be there.
-fn error_after(change: Write) -> Option<StoreError> {
-    let engine = Arc::new(healthy().after_crash());
+/// Applies `change` to a healthy store and returns the error reported when opening it or reading
+/// its log. If there is none, asserts that the store is intact.
+fn error_after_change(change: Write) -> Option<StoreError> {
+    let engine = Arc::new(healthy_engine().after_crash());
     engine.write(vec![change]).unwrap();
     let before = records(&engine);
-    let mut opened = match open_engine(Arc::clone(&engine) as Arc<dyn Engine>) {
-        Ok(opened) => opened,
+    let mut store = match open_store(Arc::clone(&engine) as Arc<dyn Engine>) {
+        Ok(store) => store,
         Err(error) => {
-            assert_eq!(records(&engine), before, "a refusal must change nothing");
+            assert_eq!(
+                records(&engine),
+                before,
+                "a failed open must not modify the store"
+            );
             return Some(error);
         }
     };
     let error = runtime().block_on(async {
-        if opened.log.try_get_log_entries(..).await.is_ok() {
-            assert_everything_is_there(&mut opened).await;
+        if store.log.try_get_log_entries(..).await.is_ok() {
+            assert_store_intact(&mut store).await;
             return None;
         }
-        let error = opened.log.health().error();
-        Some(error.expect("a failed read stops the node"))
+        let error = store.log.health().error();
+        Some(error.expect("a failed read must be reported to the store's health handle"))
     });
-    opened.close();
+    store.close();
     error
 }
 
-async fn assert_everything_is_there(opened: &mut Opened) {
-    let log = &mut opened.log;
+async fn assert_store_intact(store: &mut TestStore) {
+    let log = &mut store.log;
     let vote = log.read_vote().await.unwrap();
     assert_eq!(vote, Some(Vote::new_committed(3, 7)));
     let state = log.get_log_state().await.unwrap();
@@ -127,19 +131,19 @@ async fn assert_everything_is_there(opened: &mut Opened) {
     let entries = log.try_get_log_entries(..).await.unwrap();
     let expected: Vec<_> = (3..12).map(|index| entry(1, index)).collect();
     assert_eq!(entries, expected);
-    let (applied, _) = opened.states.applied_state().await.unwrap();
+    let (applied, _) = store.state_machine.applied_state().await.unwrap();
     assert_eq!(applied, Some(log_id(1, 7)));
     let after_snapshot = entries.into_iter().skip(5);
-    opened.states.apply(after_snapshot).await.unwrap();
-    let mut machine = ChainMachine::default();
+    store.state_machine.apply(after_snapshot).await.unwrap();
+    let mut machine = HashChainMachine::default();
     for index in 0..12 {
-        machine.step(index, &payload(index));
+        machine.hash_entry(index, &payload(index));
     }
-    assert_eq!(*opened.machine.read().unwrap(), machine);
+    assert_eq!(*store.machine.read().unwrap(), machine);
 }
 
-/// What the error calls the record.
-fn place(tree: Tree, key: &[u8]) -> String {
+/// The prefix of the location that a corruption error gives for this record.
+fn error_location(tree: Tree, key: &[u8]) -> String {
     match tree {
         Tree::Meta => format!("the store's record `{}`", String::from_utf8_lossy(key)),
         Tree::Log => {
@@ -151,15 +155,15 @@ fn place(tree: Tree, key: &[u8]) -> String {
 }
 
 #[test]
-fn every_lost_record_is_missed() {
-    for (tree, key, _) in records(healthy()) {
+fn missing_records_are_detected() {
+    for (tree, key, _) in records(healthy_engine()) {
         let name = format!("{tree}/{}", key.escape_ascii());
-        // It says how far entries may be applied right away, which the group
-        // will say again.
-        let is_needed = key != b"committed";
-        match error_after(Write::Remove { tree, key }) {
-            None => assert!(!is_needed, "{name} was not missed"),
-            Some(StoreError::Corrupt { .. }) => assert!(is_needed, "{name} was missed"),
+        // The committed log ID is optional: it only lets entries be re-applied right away, and the
+        // leader sends it again.
+        let is_required = key != b"committed";
+        match error_after_change(Write::Remove { tree, key }) {
+            None => assert!(!is_required, "the loss of {name} was not detected"),
+            Some(StoreError::Corrupt { .. }) => assert!(is_required, "{name} should be optional"),
             Some(other) => panic!("{name}: {other}"),
         }
     }
@@ -169,15 +173,15 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_damaged_record_is_named(which in any::<prop::sample::Index>(), damage in damages()) {
-        let (tree, key, value) = which.get(&records(healthy())).clone();
+    fn error_names_the_damaged_record(record_index in any::<prop::sample::Index>(), damage in damage_strategy()) {
+        let (tree, key, value) = record_index.get(&records(healthy_engine())).clone();
         let damaged = damage.apply(value.clone());
         prop_assume!(damaged != value);
-        let expected = place(tree, &key);
-        let error = error_after(Write::Put { tree, key, value: damaged });
-        let Some(StoreError::Corrupt { place, .. }) = error else {
+        let expected = error_location(tree, &key);
+        let error = error_after_change(Write::Put { tree, key, value: damaged });
+        let Some(StoreError::Corrupt { location, .. }) = error else {
             return Err(TestCaseError::fail(format!("{expected}: {error:?}")));
         };
-        prop_assert!(place.starts_with(&expected), "{} is damaged, not {}", expected, place);
+        prop_assert!(location.starts_with(&expected), "damaged {}, but the error names {}", expected, location);
     }
 }

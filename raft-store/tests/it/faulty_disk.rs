@@ -1,5 +1,5 @@
-//! A disk that fails, is full, or is slow: the process stops with a message
-//! that names file, operation and cause, and nothing acknowledged is lost.
+//! Tests a writing child process on a failing, full or slow disk. On an error the process must stop
+//! with a message that names the file, operation and cause, and no acknowledged write may be lost.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -8,103 +8,118 @@ use std::time::Duration;
 use quorate_faults::SmallDisk;
 
 use crate::common;
-use crate::common::DATABASES;
-use crate::common::process::{Acknowledged, Writer};
+use crate::common::DISK_ENGINES;
+use crate::common::process::{Acknowledged, WriterProcess};
 use crate::common::shim::Shim;
 use crate::common::verify::verify;
 
-/// Strikes a writing child with `fault` and returns how it ended.
-fn strike(shim: &Shim, database: &str, fault: &str, milliseconds: u64) -> Acknowledged {
-    let writer = Writer::under(shim, database, None).after_first();
-    std::thread::sleep(Duration::from_millis(milliseconds));
+/// Starts a writing child, injects `fault` `delay_ms` after its first acknowledged entry, and waits
+/// for it to exit.
+fn run_with_fault(shim: &Shim, engine_name: &str, fault: &str, delay_ms: u64) -> Acknowledged {
+    let writer = WriterProcess::start_with_shim(shim, engine_name, None).wait_for_first_ack();
+    std::thread::sleep(Duration::from_millis(delay_ms));
     shim.set(fault);
     let acknowledged = writer.wait();
     shim.set("none");
-    println!("{database}, {fault}: {acknowledged:?}");
+    println!("{engine_name}, {fault}: {acknowledged:?}");
     acknowledged
 }
 
-/// Which operation meets the fault first is up to the engine, and so is the file.
-fn assert_names_all(acknowledged: &Acknowledged, operations: &[&str], below: &Path, cause: &str) {
+/// Asserts that the child failed with `cause` in one of `operations`, on a file under
+/// `path_prefix`. The exact operation and file depend on the engine.
+fn assert_disk_error(
+    acknowledged: &Acknowledged,
+    operations: &[&str],
+    path_prefix: &Path,
+    cause: &str,
+) {
     let message = acknowledged
         .failure
         .as_ref()
-        .expect("the child was to fail");
-    let expected = |operation| format!("could not {operation} {}", below.display());
-    let found = operations
+        .expect("the child should have failed");
+    let expected = |operation| format!("could not {operation} {}", path_prefix.display());
+    let remainder = operations
         .iter()
         .find_map(|operation| message.strip_prefix(&expected(operation)));
-    let found = found.unwrap_or_else(|| panic!("not {operations:?} {below:?}: {message}"));
-    assert!(found.contains(cause), "`{cause}` is not in: {message}");
+    let remainder = remainder
+        .unwrap_or_else(|| panic!("expected {operations:?} on {path_prefix:?}: {message}"));
+    assert!(remainder.contains(cause), "`{cause}` is not in: {message}");
 }
 
 #[test]
 #[ignore = "needs root: run by .ci/full"]
-fn an_io_error_stops_the_process_and_loses_nothing() {
+fn io_error_stops_process_without_data_loss() {
     let operations = ["write", "fdatasync", "fsync"];
-    let cases = DATABASES.map(|database| ["eio", "eio-sync"].map(|fault| (database, fault)));
-    for (database, fault) in cases.into_iter().flatten() {
+    let cases =
+        DISK_ENGINES.map(|engine_name| ["eio", "eio-sync"].map(|fault| (engine_name, fault)));
+    for (engine_name, fault) in cases.into_iter().flatten() {
         let shim = Shim::new();
-        let path = shim.database(database);
+        let path = shim.database_dir(engine_name);
         let mut acknowledged = Acknowledged::default();
         for round in 0..5 {
-            let more = strike(&shim, database, fault, round * 37);
-            assert_names_all(&more, &operations, &path, "Input/output error");
-            acknowledged = more.after(&acknowledged);
+            let latest = run_with_fault(&shim, engine_name, fault, round * 37);
+            assert_disk_error(&latest, &operations, &path, "Input/output error");
+            acknowledged = latest.merge(&acknowledged);
             verify(&path, &acknowledged)
-                .unwrap_or_else(|lost| panic!("{database}, {fault}, round {round}: {lost}"));
+                .unwrap_or_else(|error| panic!("{engine_name}, {fault}, round {round}: {error}"));
         }
     }
 }
 
 #[test]
 #[ignore = "needs root: run by .ci/full"]
-fn a_disk_that_fails_from_the_start_is_named() {
-    for database in DATABASES {
+fn io_error_at_startup_is_reported() {
+    for engine_name in DISK_ENGINES {
         let shim = Shim::new();
         shim.set("eio");
-        let acknowledged = Writer::under(&shim, database, None).wait();
-        let parent = shim.data();
-        assert_names_all(&acknowledged, &["fsync"], &parent, "Input/output error");
-        assert_eq!(acknowledged.end, 0);
+        let acknowledged = WriterProcess::start_with_shim(&shim, engine_name, None).wait();
+        let parent = shim.data_dir();
+        assert_disk_error(&acknowledged, &["fsync"], &parent, "Input/output error");
+        assert_eq!(acknowledged.log_end, 0);
     }
 }
 
 #[test]
 #[ignore = "needs root: run by .ci/full"]
-fn a_full_disk_stops_the_process_and_loses_nothing() {
-    for database in DATABASES {
+fn full_disk_stops_process_without_data_loss() {
+    for engine_name in DISK_ENGINES {
         let disk = SmallDisk::new(96).unwrap();
-        let path = disk.mount_point().join(database);
-        let growing = [(common::child::KEEP_ALL, "1")];
-        let acknowledged = Writer::start(&path, None, &growing).wait();
-        println!("{database}, full: {acknowledged:?}");
-        assert_names_all(&acknowledged, &["write"], &path, "No space left on device");
-        assert!(acknowledged.end > 0);
-        // With some more room everything is there and writing goes on.
+        let path = disk.mount_point().join(engine_name);
+        let environment = [(common::child::KEEP_ALL_ENV, "1")];
+        let acknowledged = WriterProcess::start(&path, None, &environment).wait();
+        println!("{engine_name}, full: {acknowledged:?}");
+        assert_disk_error(&acknowledged, &["write"], &path, "No space left on device");
+        assert!(acknowledged.log_end > 0);
+        // Once there is space again, all data is intact and writing can continue.
         disk.grow(512).unwrap();
         verify(&path, &acknowledged).unwrap();
-        let more = Writer::start(&path, Some(20), &[]).wait();
-        assert!(more.done && more.end > acknowledged.end, "{more:?}");
+        let latest = WriterProcess::start(&path, Some(20), &[]).wait();
+        assert!(
+            latest.done && latest.log_end > acknowledged.log_end,
+            "{latest:?}"
+        );
     }
 }
 
 #[test]
 #[ignore = "needs root: run by .ci/full"]
-fn a_slow_sync_only_takes_longer() {
-    for database in DATABASES {
+fn slow_sync_delays_acknowledgements() {
+    for engine_name in DISK_ENGINES {
         let shim = Shim::new();
         shim.set("slow 100");
         let start = std::time::Instant::now();
-        let acknowledged = Writer::under(&shim, database, Some(30)).wait();
+        let acknowledged = WriterProcess::start_with_shim(&shim, engine_name, Some(30)).wait();
         println!(
-            "{database}, slow: {acknowledged:?} in {:?}",
+            "{engine_name}, slow: {acknowledged:?} in {:?}",
             start.elapsed()
         );
         assert!(acknowledged.done, "{acknowledged:?}");
-        let syncs = u32::try_from(acknowledged.acknowledgements).unwrap();
-        let least = Duration::from_millis(100) * syncs;
-        assert!(start.elapsed() >= least, "acknowledged before the sync");
-        verify(&shim.database(database), &acknowledged).unwrap();
+        let syncs = u32::try_from(acknowledged.append_count).unwrap();
+        let min_elapsed = Duration::from_millis(100) * syncs;
+        assert!(
+            start.elapsed() >= min_elapsed,
+            "acknowledged before the sync"
+        );
+        verify(&shim.database_dir(engine_name), &acknowledged).unwrap();
     }
 }

@@ -1,18 +1,20 @@
-//! After any damage to its files, an engine either has every synced write or refuses to open.
+//! Tests that after any damage to its files, a storage engine either recovers every synced write or
+//! refuses to open.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate_raft_store::{
-    Engine, Pair, SegmentEngine, SegmentOptions, SledEngine, StoreError, Tree, Write,
+    Engine, KeyValue, SegmentEngine, SegmentOptions, SledEngine, StoreError, Tree, Write,
 };
 use tempfile::TempDir;
 
-type Open = fn(&Path) -> Result<Box<dyn Engine>, StoreError>;
+type OpenFn = fn(&Path) -> Result<Box<dyn Engine>, StoreError>;
 
-const ENGINES: [Open; 2] = [open_sled, open_segments];
-const WRITES: usize = 9;
-const WATERMARK: &str = "watermark";
+const ENGINES: [OpenFn; 2] = [open_sled, open_segments];
+const WRITE_COUNT: usize = 9;
+/// The file in which an engine records how many writes it has acknowledged.
+const WATERMARK_FILE: &str = "watermark";
 
 fn open_sled(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
     Ok(Box::new(SledEngine::open(path)?))
@@ -20,8 +22,8 @@ fn open_sled(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
 
 fn open_segments(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
     let options = SegmentOptions {
-        first_bytes: 16 << 10,
-        largest_bytes: 16 << 10,
+        initial_segment_bytes: 16 << 10,
+        max_segment_bytes: 16 << 10,
     };
     Ok(Box::new(SegmentEngine::open_with(path, options)?))
 }
@@ -35,11 +37,11 @@ fn put(engine: &dyn Engine, tree: Tree, key: usize, value: Vec<u8>) {
     engine.write(vec![Write::Put { tree, key, value }]).unwrap();
 }
 
-fn contents(engine: &dyn Engine) -> [Vec<Pair>; 3] {
+fn contents(engine: &dyn Engine) -> [Vec<KeyValue>; 3] {
     Tree::ALL.map(|tree| engine.range(tree, &[], &[0xff; 16], usize::MAX).unwrap())
 }
 
-fn list(directory: &Path) -> Vec<PathBuf> {
+fn list_directory(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).unwrap();
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
@@ -47,15 +49,21 @@ fn list(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn data_files(directory: &Path) -> Vec<PathBuf> {
-    let mut paths = list(directory);
-    paths.retain(|path| path.ends_with("db") || path.extension().is_some_and(|it| it == "segment"));
+    let mut paths = list_directory(directory);
+    paths.retain(|path| {
+        path.ends_with("db")
+            || path
+                .extension()
+                .is_some_and(|extension| extension == "segment")
+    });
     paths
 }
 
-/// Every open gets its own copy, because sled releases its file lock asynchronously.
-fn copy(directory: &Path) -> TempDir {
+/// Copies a store's files. Every open gets its own copy, because sled releases its file lock
+/// asynchronously.
+fn copy_directory(directory: &Path) -> TempDir {
     let target = tempfile::tempdir().unwrap();
-    for path in list(directory) {
+    for path in list_directory(directory) {
         let to = target.path().join(path.file_name().unwrap());
         if path.is_dir() {
             fs::create_dir(to).unwrap();
@@ -66,7 +74,7 @@ fn copy(directory: &Path) -> TempDir {
     target
 }
 
-fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+fn edit_file(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(path).unwrap();
     change(&mut bytes);
     fs::write(path, bytes).unwrap();
@@ -75,20 +83,21 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 /// Flips a bit in every stored copy of `value`.
 fn flip_value(directory: &Path, value: &[u8]) {
     for path in data_files(directory) {
-        edit(&path, |bytes| {
-            for at in 0..bytes.len() {
-                if bytes[at] == value[0] && bytes[at..].starts_with(value) {
-                    bytes[at] ^= 1;
+        edit_file(&path, |bytes| {
+            for offset in 0..bytes.len() {
+                if bytes[offset] == value[0] && bytes[offset..].starts_with(value) {
+                    bytes[offset] ^= 1;
                 }
             }
         });
     }
 }
 
+/// The files of an engine after `WRITE_COUNT` synced writes, and its expected contents.
 struct Fixture {
-    open: Open,
+    open: OpenFn,
     files: TempDir,
-    expected: [Vec<Pair>; 3],
+    expected: [Vec<KeyValue>; 3],
     /// The files as they were before the last write.
     previous: TempDir,
 }
@@ -96,36 +105,37 @@ struct Fixture {
 impl Fixture {
     /// Writes to all trees in turn. The files are copied while the engine is open, which
     /// gives the state that `kill -9` leaves.
-    fn new(open: Open) -> Self {
+    fn new(open: OpenFn) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let engine = open(directory.path()).unwrap();
         let commit = |number: usize| {
             put(&*engine, Tree::ALL[number % 3], number, value(number));
             engine.sync().unwrap();
         };
-        (0..WRITES - 1).for_each(commit);
-        let previous = copy(directory.path());
-        commit(WRITES - 1);
+        (0..WRITE_COUNT - 1).for_each(commit);
+        let previous = copy_directory(directory.path());
+        commit(WRITE_COUNT - 1);
         Self {
             open,
-            files: copy(directory.path()),
+            files: copy_directory(directory.path()),
             expected: contents(&*engine),
             previous,
         }
     }
 
-    /// Panics if the engine opens with different contents, or refuses only the first time.
-    fn refuses(&self, damage: impl FnOnce(&Path)) -> bool {
-        let damaged = copy(self.files.path());
+    /// Applies `damage` to a copy of the files and returns whether the engine refuses to open.
+    /// Panics if it opens with different contents, or refuses only the first time.
+    fn refuses_to_open(&self, damage: impl FnOnce(&Path)) -> bool {
+        let damaged = copy_directory(self.files.path());
         damage(damaged.path());
         match (self.open)(damaged.path()) {
             Ok(engine) => {
-                assert_eq!(contents(&*engine), self.expected, "silent loss");
+                assert_eq!(contents(&*engine), self.expected, "data was lost silently");
                 false
             }
-            Err(first) => {
-                let again = copy(damaged.path());
-                for error in [first, (self.open)(again.path()).unwrap_err()] {
+            Err(first_error) => {
+                let second_copy = copy_directory(damaged.path());
+                for error in [first_error, (self.open)(second_copy.path()).unwrap_err()] {
                     assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
                 }
                 true
@@ -137,8 +147,8 @@ impl Fixture {
 #[test]
 fn flipped_bit_in_any_synced_write_is_refused() {
     for fixture in ENGINES.map(Fixture::new) {
-        for number in 0..WRITES {
-            let refused = fixture.refuses(|path| flip_value(path, &value(number)));
+        for number in 0..WRITE_COUNT {
+            let refused = fixture.refuses_to_open(|path| flip_value(path, &value(number)));
             assert!(refused, "write {number}");
         }
     }
@@ -150,10 +160,13 @@ fn flips_and_truncations_never_lose_data_silently() {
         let file = data_files(fixture.files.path()).pop().unwrap();
         let name = file.file_name().unwrap();
         let bytes = fs::read(&file).unwrap();
-        let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        for at in (0..=8).map(|step| last * step / 8) {
-            fixture.refuses(|path| edit(&path.join(name), |bytes| bytes[at] ^= 0xff));
-            fixture.refuses(|path| edit(&path.join(name), |bytes| bytes.truncate(at)));
+        let last_nonzero = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        for offset in (0..=8).map(|step| last_nonzero * step / 8) {
+            fixture
+                .refuses_to_open(|path| edit_file(&path.join(name), |bytes| bytes[offset] ^= 0xff));
+            fixture.refuses_to_open(|path| {
+                edit_file(&path.join(name), |bytes| bytes.truncate(offset));
+            });
         }
     }
 }
@@ -162,9 +175,11 @@ fn flips_and_truncations_never_lose_data_silently() {
 fn deleted_data_files_are_refused() {
     for fixture in ENGINES.map(Fixture::new) {
         for index in 0..data_files(fixture.files.path()).len() {
-            assert!(fixture.refuses(|path| fs::remove_file(&data_files(path)[index]).unwrap()));
+            assert!(
+                fixture.refuses_to_open(|path| fs::remove_file(&data_files(path)[index]).unwrap())
+            );
         }
-        assert!(fixture.refuses(|path| {
+        assert!(fixture.refuses_to_open(|path| {
             for file in data_files(path) {
                 fs::remove_file(file).unwrap();
             }
@@ -175,19 +190,25 @@ fn deleted_data_files_are_refused() {
 #[test]
 fn lost_watermark_is_refused() {
     for fixture in ENGINES.map(Fixture::new) {
-        assert!(fixture.refuses(|path| fs::remove_file(path.join(WATERMARK)).unwrap()));
-        assert!(fixture.refuses(|path| edit(&path.join(WATERMARK), Vec::clear)));
-        assert!(fixture.refuses(|path| edit(&path.join(WATERMARK), |bytes| bytes.fill(0))));
+        assert!(
+            fixture.refuses_to_open(|path| fs::remove_file(path.join(WATERMARK_FILE)).unwrap())
+        );
+        assert!(fixture.refuses_to_open(|path| edit_file(&path.join(WATERMARK_FILE), Vec::clear)));
+        assert!(
+            fixture.refuses_to_open(
+                |path| edit_file(&path.join(WATERMARK_FILE), |bytes| bytes.fill(0))
+            )
+        );
     }
 }
 
 #[test]
 fn watermark_that_lags_after_power_loss_is_accepted() {
     for fixture in ENGINES.map(Fixture::new) {
-        assert!(!fixture.refuses(|path| {
+        assert!(!fixture.refuses_to_open(|path| {
             fs::copy(
-                fixture.previous.path().join(WATERMARK),
-                path.join(WATERMARK),
+                fixture.previous.path().join(WATERMARK_FILE),
+                path.join(WATERMARK_FILE),
             )
             .unwrap();
         }));
@@ -197,17 +218,17 @@ fn watermark_that_lags_after_power_loss_is_accepted() {
 #[test]
 fn torn_unacknowledged_write_is_dropped() {
     for fixture in ENGINES.map(Fixture::new) {
-        let mut files = copy(fixture.files.path());
-        let watermark = fixture.previous.path().join(WATERMARK);
-        fs::copy(watermark, files.path().join(WATERMARK)).unwrap();
-        flip_value(files.path(), &value(WRITES - 1));
+        let mut files = copy_directory(fixture.files.path());
+        let watermark = fixture.previous.path().join(WATERMARK_FILE);
+        fs::copy(watermark, files.path().join(WATERMARK_FILE)).unwrap();
+        flip_value(files.path(), &value(WRITE_COUNT - 1));
         // The sync after the first recovery must not count the torn write.
         for _ in 0..2 {
             let engine = (fixture.open)(files.path()).unwrap();
-            assert_eq!(contents(&*engine).concat().len(), WRITES - 1);
+            assert_eq!(contents(&*engine).concat().len(), WRITE_COUNT - 1);
             engine.sync().unwrap();
             drop(engine);
-            files = copy(files.path());
+            files = copy_directory(files.path());
         }
     }
 }

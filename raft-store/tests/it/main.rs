@@ -1,4 +1,11 @@
-//! Integration tests, linked as one binary.
+//! Integration tests of the Raft store, linked as one binary.
+//!
+//! - `store`, `suite`: normal operation, and openraft's conformance suite.
+//! - `recovery`, `corruption`, `lost_writes`: startup after crashes and damage.
+//! - `sled_files`, `segment_files`: the files of each storage engine.
+//! - `sigkill`, `power_loss`, `faulty_disk`: durability of a real process under faults.
+//! - `mutants`: the deliberate bugs used for mutation testing.
+//! - `common`: shared fixtures.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -1,4 +1,5 @@
-//! The planted bugs do what they say, so that the simulator can find them.
+//! Tests that the store's mutants (deliberate bugs, available only in debug builds) really cause
+//! the failures that the simulator is expected to detect.
 #![cfg(debug_assertions)]
 
 use std::sync::{Arc, RwLock};
@@ -9,90 +10,93 @@ use quorate_model::mutant::{ActiveMutant, Mutant};
 use quorate_raft_store::{Engine, MemoryEngine, Offload, StoreConfig, Tree, open};
 
 use crate::common::{
-    self, ChainMachine, Opened, TestTypes, entry, log_id, open_configured, open_engine,
+    self, HashChainMachine, TestStore, TestTypes, entry, log_id, open_store, open_store_with_config,
 };
 
-fn config(planted: ActiveMutant) -> StoreConfig {
+fn config(mutant: ActiveMutant) -> StoreConfig {
     StoreConfig {
         offload: Offload::Inline,
-        planted,
+        mutant,
         ..StoreConfig::default()
     }
 }
 
-fn opened(engine: &Arc<MemoryEngine>, planted: ActiveMutant) -> Opened {
-    open_configured(Arc::clone(engine) as Arc<dyn Engine>, config(planted)).unwrap()
+fn open_with_mutant(engine: &Arc<MemoryEngine>, mutant: ActiveMutant) -> TestStore {
+    open_store_with_config(Arc::clone(engine) as Arc<dyn Engine>, config(mutant)).unwrap()
 }
 
 #[tokio::test]
-async fn forget_vote_forgets_the_vote() {
-    for (planted, kept) in [
-        (ActiveMutant::NOTHING, true),
+async fn forget_vote_does_not_persist_vote() {
+    for (mutant, is_persisted) in [
+        (ActiveMutant::NONE, true),
         (ActiveMutant::new(Mutant::ForgetVote), false),
     ] {
         let engine = Arc::new(MemoryEngine::new());
-        let mut store = opened(&engine, planted);
+        let mut store = open_with_mutant(&engine, mutant);
         store.log.save_vote(&Vote::new(3, 1)).await.unwrap();
         assert_eq!(store.log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
         store.close();
-        assert_eq!(engine.get(Tree::Meta, b"vote").unwrap().is_some(), kept);
+        assert_eq!(
+            engine.get(Tree::Meta, b"vote").unwrap().is_some(),
+            is_persisted
+        );
     }
 }
 
 #[tokio::test]
-async fn ack_before_sync_acknowledges_what_a_power_loss_takes() {
-    for (planted, kept) in [
-        (ActiveMutant::NOTHING, true),
+async fn ack_before_sync_loses_entry_on_power_loss() {
+    for (mutant, is_persisted) in [
+        (ActiveMutant::NONE, true),
         (ActiveMutant::new(Mutant::AckBeforeSync), false),
     ] {
         let engine = Arc::new(MemoryEngine::new());
-        let machine = Arc::new(RwLock::new(ChainMachine::default()));
-        let shared = Arc::clone(&engine) as Arc<dyn Engine>;
-        let (mut log, _states, worker) =
-            open::<TestTypes, _>(shared, machine, config(planted)).unwrap();
-        // For the mutant, the sync never comes: as if the power went right then.
-        let never = move || async move {
-            if !kept {
+        let machine = Arc::new(RwLock::new(HashChainMachine::default()));
+        let dyn_engine = Arc::clone(&engine) as Arc<dyn Engine>;
+        let (mut log, _state_machine, worker) =
+            open::<TestTypes, _>(dyn_engine, machine, config(mutant)).unwrap();
+        // With the mutant, block the sync forever, as if power were lost just before it.
+        let before_sync = move || async move {
+            if !is_persisted {
                 std::future::pending::<()>().await;
             }
         };
-        tokio::spawn(worker.run_paced(never));
+        tokio::spawn(worker.run_paced(before_sync));
         log.blocking_append([entry(1, 0)]).await.unwrap();
-        let after = engine.after_power_loss();
-        assert_eq!(after.last(Tree::Log).unwrap().is_some(), kept);
+        let recovered = engine.after_power_loss();
+        assert_eq!(recovered.last(Tree::Log).unwrap().is_some(), is_persisted);
     }
 }
 
 #[tokio::test]
-async fn snapshot_off_by_one_is_refused_at_the_next_start() {
-    for planted in [
-        ActiveMutant::NOTHING,
+async fn snapshot_off_by_one_is_rejected_on_restart() {
+    for mutant in [
+        ActiveMutant::NONE,
         ActiveMutant::new(Mutant::SnapshotOffByOne),
     ] {
         let engine = Arc::new(MemoryEngine::new());
-        let mut store = opened(&engine, planted);
-        let entries = common::append(&mut store.log, 1, 0..10).await;
-        store.states.apply(entries).await.unwrap();
-        let built = store
-            .states
+        let mut store = open_with_mutant(&engine, mutant);
+        let entries = common::vote_and_append(&mut store.log, 1, 0..10).await;
+        store.state_machine.apply(entries).await.unwrap();
+        let snapshot = store
+            .state_machine
             .get_snapshot_builder()
             .await
             .build_snapshot()
             .await
             .unwrap();
-        assert_eq!(built.meta.last_log_id, Some(log_id(1, 9)));
-        drop(built);
+        assert_eq!(snapshot.meta.last_log_id, Some(log_id(1, 9)));
+        drop(snapshot);
         store.close();
-        match open_engine(engine) {
-            Ok(again) => {
-                let applied = again.machine.read().unwrap().applied;
-                assert_eq!((planted, applied), (ActiveMutant::NOTHING, 10));
-                again.close();
+        match open_store(engine) {
+            Ok(reopened) => {
+                let applied = reopened.machine.read().unwrap().applied;
+                assert_eq!((mutant, applied), (ActiveMutant::NONE, 10));
+                reopened.close();
             }
             Err(error) => {
                 assert!(
-                    planted != ActiveMutant::NOTHING
-                        && error.to_string().contains("ends elsewhere")
+                    mutant != ActiveMutant::NONE
+                        && error.to_string().contains("ends at a different index")
                 );
             }
         }

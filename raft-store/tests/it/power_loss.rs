@@ -1,7 +1,7 @@
-//! A power loss at a random moment loses nothing acknowledged.
+//! Tests that a power loss at a random moment loses no acknowledged write.
 //!
-//! ext4 on a loop device is shut down without flushing even its journal, so
-//! what was never synced is gone, as with a pulled plug.
+//! A child process writes to ext4 on a loop device, which is then shut down without flushing even
+//! its journal. As in a real power loss, all unsynced data is discarded.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -10,11 +10,11 @@ use std::time::Duration;
 use quorate_faults::LoopDisk;
 use quorate_raft_store::{Engine as _, SledEngine, Tree};
 
-use crate::common::child::{LARGE_VALUES, large_value, log_key};
-use crate::common::process::{Acknowledged, Writer};
+use crate::common::child::{LARGE_VALUES_ENV, large_value, log_key};
+use crate::common::process::{Acknowledged, WriterProcess};
 use crate::common::shim::Shim;
 use crate::common::verify::verify;
-use crate::common::{self, DATABASES, Random};
+use crate::common::{self, DISK_ENGINES, Random};
 
 const ROUNDS: u64 = 20;
 
@@ -23,70 +23,70 @@ const ROUNDS: u64 = 20;
 fn power_loss_on_fresh_databases_loses_nothing() {
     let mut disk = LoopDisk::new().unwrap();
     let mut random = Random(29);
-    let mut lost = Vec::new();
+    let mut failures = Vec::new();
     for round in 0..ROUNDS {
-        // Below a directory that does not exist yet either.
-        for database in DATABASES {
-            let path = disk.mount_point().join(round.to_string()).join(database);
+        // The parent directory is new too, so its creation must also be durable.
+        for engine_name in DISK_ENGINES {
+            let path = disk.mount_point().join(round.to_string()).join(engine_name);
             let acknowledged = lose_power(&mut disk, &path, random.below(150));
-            println!("{database}, round {round}: {acknowledged:?}");
-            lost.extend(verify(&path, &acknowledged).err());
+            println!("{engine_name}, round {round}: {acknowledged:?}");
+            failures.extend(verify(&path, &acknowledged).err());
             std::fs::remove_dir_all(path).unwrap();
         }
     }
     assert!(
-        lost.is_empty(),
-        "{} of {ROUNDS} rounds: {lost:#?}",
-        lost.len()
+        failures.is_empty(),
+        "{} of {ROUNDS} rounds: {failures:#?}",
+        failures.len()
     );
 }
 
 #[test]
 #[ignore = "needs root: run by .ci/full"]
-fn power_loss_on_an_old_database_loses_nothing() {
+fn power_loss_on_existing_database_loses_nothing() {
     let mut disk = LoopDisk::new().unwrap();
     let mut random = Random(31);
-    for database in DATABASES {
-        let path = disk.mount_point().join(database);
-        let mut acknowledged = Writer::start(&path, Some(3000), &[]).wait();
+    for engine_name in DISK_ENGINES {
+        let path = disk.mount_point().join(engine_name);
+        let mut acknowledged = WriterProcess::start(&path, Some(3000), &[]).wait();
         assert!(acknowledged.done, "{acknowledged:?}");
         for round in 0..ROUNDS {
-            let more = lose_power(&mut disk, &path, random.below(600));
-            println!("{database}, round {round}: {more:?}");
-            acknowledged = more.after(&acknowledged);
+            let latest = lose_power(&mut disk, &path, random.below(600));
+            println!("{engine_name}, round {round}: {latest:?}");
+            acknowledged = latest.merge(&acknowledged);
             verify(&path, &acknowledged)
-                .unwrap_or_else(|lost| panic!("{database}, round {round}: {lost}"));
+                .unwrap_or_else(|error| panic!("{engine_name}, round {round}: {error}"));
         }
         std::fs::remove_dir_all(path).unwrap();
     }
 }
 
-/// sled does not sync the files that it keeps large values in.
+/// sled stores large values in blob files that it never syncs, so the engine must sync them.
 #[test]
 #[ignore = "needs root: run by .ci/full"]
-fn power_loss_keeps_values_in_files_of_their_own() {
+fn power_loss_preserves_sled_blobs() {
     let mut disk = LoopDisk::new().unwrap();
     let mut random = Random(37);
     for round in 0..5 {
         let path = disk.mount_point().join(format!("{round}/database"));
-        let large = [(LARGE_VALUES, "1")];
-        let acknowledged = lose_power_with(&mut disk, &path, random.below(150), &large);
+        let environment = [(LARGE_VALUES_ENV, "1")];
+        let acknowledged = lose_power_with_env(&mut disk, &path, random.below(150), &environment);
         let engine = SledEngine::open(&path).unwrap();
-        for index in 0..acknowledged.end {
-            let found = engine.get(Tree::Snapshot, &log_key(index)).unwrap();
+        for index in 0..acknowledged.log_end {
+            let actual = engine.get(Tree::Snapshot, &log_key(index)).unwrap();
             assert!(
-                found == Some(large_value(index)),
+                actual == Some(large_value(index)),
                 "round {round}, value {index}"
             );
         }
     }
 }
 
-/// Shows that the plug is pulled for real: a kill would lose nothing of what
-/// was handed to the kernel, synced or not.
+/// Checks the test setup: the simulated power loss must discard unsynced data, which killing the
+/// process alone would not.
 #[test]
 #[ignore = "needs root: run by .ci/full"]
-fn power_loss_takes_what_a_disk_only_pretends_to_sync() {
+fn power_loss_loses_data_when_disk_ignores_syncs() {
     let disk = LoopDisk::new().unwrap();
     let shim = Shim::new();
     shim.set("no-sync");
@@ -94,43 +94,48 @@ fn power_loss_takes_what_a_disk_only_pretends_to_sync() {
     let environment = environment
         .each_ref()
         .map(|(name, value)| (*name, value.as_str()));
-    assert_loses_something(disk, &environment);
+    assert_data_loss_is_detected(disk, &environment);
 }
 
-/// Shows that a store is seen that does not wait for the disk.
+/// Checks the test setup: a store that acknowledges writes before syncing them must be caught.
 #[cfg(debug_assertions)]
 #[test]
 #[ignore = "needs root: run by .ci/full"]
-fn power_loss_takes_what_was_acknowledged_before_the_sync() {
-    let early = [(common::child::ACKNOWLEDGE_EARLY, "1")];
-    assert_loses_something(LoopDisk::new().unwrap(), &early);
+fn power_loss_loses_data_acknowledged_before_sync() {
+    let environment = [(common::child::ACKNOWLEDGE_EARLY_ENV, "1")];
+    assert_data_loss_is_detected(LoopDisk::new().unwrap(), &environment);
 }
 
-fn assert_loses_something(mut disk: LoopDisk, environment: &[(&str, &str)]) {
+fn assert_data_loss_is_detected(mut disk: LoopDisk, environment: &[(&str, &str)]) {
     let mut random = Random(47);
-    let lost = (0..ROUNDS).find_map(|round| {
+    let failure = (0..ROUNDS).find_map(|round| {
         let path = disk.mount_point().join(format!("{round}/database"));
-        let acknowledged = lose_power_with(&mut disk, &path, random.below(150), environment);
+        let acknowledged = lose_power_with_env(&mut disk, &path, random.below(150), environment);
         verify(&path, &acknowledged).err()
     });
-    println!("lost: {lost:?}");
-    assert!(lost.is_some(), "nothing was lost");
+    println!("lost: {failure:?}");
+    assert!(
+        failure.is_some(),
+        "expected at least one round to lose data"
+    );
 }
 
-fn lose_power(disk: &mut LoopDisk, path: &Path, milliseconds: u64) -> Acknowledged {
-    lose_power_with(disk, path, milliseconds, &[])
+fn lose_power(disk: &mut LoopDisk, path: &Path, delay_ms: u64) -> Acknowledged {
+    lose_power_with_env(disk, path, delay_ms, &[])
 }
 
-fn lose_power_with(
+/// Starts a writing child, cuts the power `delay_ms` after its first acknowledged entry, and
+/// remounts the disk. Returns what the child acknowledged.
+fn lose_power_with_env(
     disk: &mut LoopDisk,
     path: &Path,
-    milliseconds: u64,
+    delay_ms: u64,
     environment: &[(&str, &str)],
 ) -> Acknowledged {
-    let writer = Writer::start(path, None, environment).after_first();
-    std::thread::sleep(Duration::from_millis(milliseconds));
-    disk.pull_the_plug().unwrap();
+    let writer = WriterProcess::start(path, None, environment).wait_for_first_ack();
+    std::thread::sleep(Duration::from_millis(delay_ms));
+    disk.cut_power().unwrap();
     let acknowledged = writer.kill();
-    disk.restart().unwrap();
+    disk.remount().unwrap();
     acknowledged
 }

@@ -1,4 +1,4 @@
-//! What a start makes of what the last life left behind.
+//! Tests of startup recovery: which on-disk states the Raft store repairs, and which it rejects.
 
 use std::sync::Arc;
 
@@ -8,15 +8,17 @@ use quorate_model::protocol::frame;
 use quorate_model::protocol::frame::Format;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
 
-use crate::common::{self, Opened, entry, log_id, open_engine};
+use crate::common::{self, TestStore, entry, log_id, open_store};
 
-const END: [u8; 20] = [0xff; 20];
+const KEY_UPPER_BOUND: [u8; 20] = [0xff; 20];
 
 fn pairs(engine: &dyn Engine, tree: Tree) -> Vec<(Vec<u8>, Vec<u8>)> {
-    engine.range(tree, &[], &END, usize::MAX).unwrap()
+    engine
+        .range(tree, &[], &KEY_UPPER_BOUND, usize::MAX)
+        .unwrap()
 }
 
-fn everything(engine: &dyn Engine) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
+fn all_pairs(engine: &dyn Engine) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
     Tree::ALL
         .into_iter()
         .map(|tree| pairs(engine, tree))
@@ -28,109 +30,107 @@ fn put(engine: &dyn Engine, tree: Tree, key: impl Into<Vec<u8>>, value: Vec<u8>)
     engine.write(vec![Write::Put { tree, key, value }]).unwrap();
 }
 
+/// The key of one part of a log entry. Large entries are split into parts numbered from 0.
 fn log_key(index: u64, part: u16) -> Vec<u8> {
     let mut key = Vec::from(index.to_be_bytes());
     key.extend_from_slice(&part.to_be_bytes());
     key
 }
 
-/// Entries 0 to 19 in terms 1 and 2, applied; a snapshot at 9 of which the log
-/// is purged up to 4; a vote and a commit.
-async fn filled(engine: &Arc<MemoryEngine>) -> Opened {
-    let mut opened = open_engine(Arc::clone(engine) as Arc<dyn Engine>).unwrap();
-    append(&mut opened, 1, 0..10).await;
-    let mut builder = opened.states.get_snapshot_builder().await;
+/// Opens a store and fills it with the applied entries 0 to 19 (terms 1 and 2), a snapshot at index
+/// 9, a purge up to index 4, a committed log ID and a vote.
+async fn open_populated(engine: &Arc<MemoryEngine>) -> TestStore {
+    let mut store = open_store(Arc::clone(engine) as Arc<dyn Engine>).unwrap();
+    append_and_apply(&mut store, 1, 0..10).await;
+    let mut builder = store.state_machine.get_snapshot_builder().await;
     builder.build_snapshot().await.unwrap();
-    append(&mut opened, 2, 10..20).await;
-    opened.log.purge(log_id(1, 4)).await.unwrap();
-    opened
-        .log
-        .save_committed(Some(log_id(2, 15)))
-        .await
-        .unwrap();
-    // Everything before it is done when this is.
-    opened
+    append_and_apply(&mut store, 2, 10..20).await;
+    store.log.purge(log_id(1, 4)).await.unwrap();
+    store.log.save_committed(Some(log_id(2, 15))).await.unwrap();
+    // Jobs run in order, so this also waits for the earlier ones.
+    store
         .log
         .save_vote(&Vote::new_committed(3, 7))
         .await
         .unwrap();
-    opened
+    store
 }
 
-async fn append(opened: &mut Opened, term: u64, range: std::ops::Range<u64>) {
-    let entries = common::append(&mut opened.log, term, range).await;
-    opened.states.apply(entries).await.unwrap();
+async fn append_and_apply(store: &mut TestStore, term: u64, range: std::ops::Range<u64>) {
+    let entries = common::vote_and_append(&mut store.log, term, range).await;
+    store.state_machine.apply(entries).await.unwrap();
 }
 
-async fn filled_engine() -> Arc<MemoryEngine> {
+async fn populated_engine() -> Arc<MemoryEngine> {
     let engine = Arc::new(MemoryEngine::new());
-    filled(&engine).await.close();
+    open_populated(&engine).await.close();
     engine
 }
 
-fn refusal(engine: MemoryEngine) -> StoreError {
-    let before = everything(&engine);
+/// Asserts that opening the store fails without modifying it, and returns the error.
+fn open_error(engine: MemoryEngine) -> StoreError {
+    let before = all_pairs(&engine);
     let engine = Arc::new(engine);
-    let error = open_engine(Arc::clone(&engine) as Arc<dyn Engine>)
+    let error = open_store(Arc::clone(&engine) as Arc<dyn Engine>)
         .err()
-        .expect("a refusal");
+        .expect("opening the store should fail");
     assert_eq!(
-        everything(engine.as_ref()),
+        all_pairs(engine.as_ref()),
         before,
-        "a refusal must change nothing"
+        "a failed open must not modify the store"
     );
     error
 }
 
 #[tokio::test]
-async fn everything_is_there_after_a_power_loss() {
+async fn synced_state_survives_power_loss() {
     let engine = Arc::new(MemoryEngine::new());
-    let before = filled(&engine).await;
-    let mut opened = open_engine(Arc::new(engine.after_power_loss())).unwrap();
+    let original = open_populated(&engine).await;
+    let mut store = open_store(Arc::new(engine.after_power_loss())).unwrap();
     assert_eq!(
-        opened.log.read_vote().await.unwrap(),
+        store.log.read_vote().await.unwrap(),
         Some(Vote::new_committed(3, 7))
     );
     assert_eq!(
-        opened.log.read_committed().await.unwrap(),
+        store.log.read_committed().await.unwrap(),
         Some(log_id(2, 15))
     );
-    let state = opened.log.get_log_state().await.unwrap();
+    let state = store.log.get_log_state().await.unwrap();
     assert_eq!(state.last_purged_log_id, Some(log_id(1, 4)));
     assert_eq!(state.last_log_id, Some(log_id(2, 19)));
-    let entries = opened.log.try_get_log_entries(..).await.unwrap();
+    let entries = store.log.try_get_log_entries(..).await.unwrap();
     let expected: Vec<_> = (5..10)
         .map(|index| entry(1, index))
         .chain((10..20).map(|index| entry(2, index)))
         .collect();
     assert_eq!(entries, expected);
     assert_eq!(
-        opened.states.applied_state().await.unwrap().0,
+        store.state_machine.applied_state().await.unwrap().0,
         Some(log_id(1, 9))
     );
-    opened
-        .states
+    store
+        .state_machine
         .apply(entries.into_iter().skip(5))
         .await
         .unwrap();
     assert_eq!(
-        *opened.machine.read().unwrap(),
-        *before.machine.read().unwrap()
+        *store.machine.read().unwrap(),
+        *original.machine.read().unwrap()
     );
-    opened.close();
-    before.close();
+    store.close();
+    original.close();
 }
 
 #[tokio::test]
-async fn leftovers_of_a_crash_are_removed() {
-    let engine = filled_engine().await;
+async fn crash_leftovers_are_removed() {
+    let engine = populated_engine().await;
     let reopen = || {
-        let shared = Arc::clone(&engine) as Arc<dyn Engine>;
-        open_engine(shared).unwrap().close();
+        let dyn_engine = Arc::clone(&engine) as Arc<dyn Engine>;
+        open_store(dyn_engine).unwrap().close();
     };
-    // Purged entries go in the background, which may have ended early.
+    // Background deletion of purged entries may not have finished. Reopening completes it.
     reopen();
-    let clean = everything(engine.as_ref());
+    let clean = all_pairs(engine.as_ref());
     for index in 0..=4 {
         put(engine.as_ref(), Tree::Log, log_key(index, 0), vec![1]);
         put(engine.as_ref(), Tree::Log, log_key(index, 1), vec![2]);
@@ -140,174 +140,177 @@ async fn leftovers_of_a_crash_are_removed() {
         key.extend_from_slice(&[0, 0, 0, 0, 0, 0]);
         put(engine.as_ref(), Tree::Snapshot, key, vec![3]);
     }
-    // Of the entry that was being written, or removed.
+    // Parts of an entry that was being written or removed at the time of the crash.
     for part in [1, 2, 7] {
         put(engine.as_ref(), Tree::Log, log_key(20, part), vec![4]);
     }
     reopen();
-    assert_eq!(everything(engine.as_ref()), clean);
+    assert_eq!(all_pairs(engine.as_ref()), clean);
     assert_eq!(
-        everything(&engine.after_power_loss()),
+        all_pairs(&engine.after_power_loss()),
         clean,
-        "the removal is durable"
+        "the cleanup must be durable"
     );
 }
 
-/// The log of a deposed leader: of a later term than what the others committed,
-/// and shorter. Returns the store after it installed their snapshot.
-async fn outrun(engine: &Arc<MemoryEngine>) -> Opened {
-    let others = Arc::new(MemoryEngine::new());
-    let mut committed = open_engine(others as Arc<dyn Engine>).unwrap();
-    append(&mut committed, 4, 0..11).await;
-    let mut builder = committed.states.get_snapshot_builder().await;
+/// Builds the log of a deposed leader, which is shorter than the committed log but has a later
+/// term. Returns that store after installing a snapshot of the committed log.
+async fn install_snapshot_over_stale_log(engine: &Arc<MemoryEngine>) -> TestStore {
+    let leader_engine = Arc::new(MemoryEngine::new());
+    let mut leader = open_store(leader_engine as Arc<dyn Engine>).unwrap();
+    append_and_apply(&mut leader, 4, 0..11).await;
+    let mut builder = leader.state_machine.get_snapshot_builder().await;
     let snapshot = builder.build_snapshot().await.unwrap();
-    let mut opened = open_engine(Arc::clone(engine) as Arc<dyn Engine>).unwrap();
-    common::append(&mut opened.log, 5, 0..4).await;
-    let installed = opened
-        .states
+    let mut store = open_store(Arc::clone(engine) as Arc<dyn Engine>).unwrap();
+    common::vote_and_append(&mut store.log, 5, 0..4).await;
+    let install = store
+        .state_machine
         .install_snapshot(&snapshot.meta, snapshot.snapshot);
-    installed.await.unwrap();
-    opened
+    install.await.unwrap();
+    store
 }
 
-async fn assert_goes_on_after_the_snapshot(opened: &mut Opened) {
-    let state = opened.log.get_log_state().await.unwrap();
+async fn assert_log_resumes_after_snapshot(store: &mut TestStore) {
+    let state = store.log.get_log_state().await.unwrap();
     assert_eq!(state.last_purged_log_id, Some(log_id(4, 10)));
     assert_eq!(state.last_log_id, Some(log_id(4, 10)));
-    append(opened, 6, 11..13).await;
-    let entries = opened.log.try_get_log_entries(..).await.unwrap();
+    append_and_apply(store, 6, 11..13).await;
+    let entries = store.log.try_get_log_entries(..).await.unwrap();
     let ids: Vec<_> = entries.iter().map(|entry| entry.log_id).collect();
     assert_eq!(ids, [log_id(6, 11), log_id(6, 12)]);
 }
 
 #[tokio::test]
-async fn a_purge_replaces_a_shorter_log_of_a_later_term() {
+async fn purge_discards_shorter_log_with_later_term() {
     let engine = Arc::new(MemoryEngine::new());
-    let mut opened = outrun(&engine).await;
-    opened.log.purge(log_id(4, 10)).await.unwrap();
-    assert_goes_on_after_the_snapshot(&mut opened).await;
-    opened.close();
+    let mut store = install_snapshot_over_stale_log(&engine).await;
+    store.log.purge(log_id(4, 10)).await.unwrap();
+    assert_log_resumes_after_snapshot(&mut store).await;
+    store.close();
 }
 
 #[tokio::test]
-async fn a_crash_before_the_purge_leaves_no_shorter_log_of_a_later_term() {
+async fn recovery_discards_shorter_log_with_later_term() {
     let engine = Arc::new(MemoryEngine::new());
-    outrun(&engine).await.close();
-    let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-    assert_goes_on_after_the_snapshot(&mut opened).await;
-    opened.close();
+    install_snapshot_over_stale_log(&engine).await.close();
+    let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    assert_log_resumes_after_snapshot(&mut store).await;
+    store.close();
 }
 
 #[tokio::test]
-async fn gaps_in_the_log_are_refused() {
-    let engine = filled_engine().await;
-    // The start of the log, its middle, and a part within the large entry 5.
+async fn log_gaps_are_rejected() {
+    let engine = populated_engine().await;
+    // Gaps at the start of the log, in its middle, and within the multi-part entry 5.
     for key in [log_key(5, 0), log_key(12, 0), log_key(5, 1)] {
         let broken = engine.after_crash();
-        remove(&broken, key);
-        assert!(matches!(refusal(broken), StoreError::Corrupt { .. }));
+        remove_log_key(&broken, key);
+        assert!(matches!(open_error(broken), StoreError::Corrupt { .. }));
     }
-    // Half an entry where there can be none: the next one is whole, or it is not the next.
-    for further in [
+    // A partial entry is valid only directly after the last complete one, with nothing after it.
+    for extra_parts in [
         vec![(20, 1), (21, 0)],
         vec![(20, 1), (21, 1)],
         vec![(21, 1)],
     ] {
         let broken = engine.after_crash();
-        for (index, part) in further {
+        for (index, part) in extra_parts {
             put(&broken, Tree::Log, log_key(index, part), vec![4]);
         }
-        assert!(matches!(refusal(broken), StoreError::Corrupt { .. }));
+        assert!(matches!(open_error(broken), StoreError::Corrupt { .. }));
     }
 }
 
-/// Whatever batch is the last one that a crash leaves, of large entries that are written,
-/// truncated and written again: the log is whole, and as long as it may be.
+/// Appends, truncates and re-appends large entries, and simulates a crash after each engine batch.
+/// Every crash must leave only complete entries, and a log of the expected length.
 #[tokio::test]
-async fn a_crash_between_any_two_batches_leaves_whole_entries() {
+async fn crash_between_batches_leaves_only_complete_entries() {
     let engine = Arc::new(MemoryEngine::new());
-    engine.keep_moments();
-    let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-    opened.log.save_vote(&Vote::new(3, 7)).await.unwrap();
-    let large = |term, index| common::entry_with(term, index, vec![term as u8; 300_000]);
+    engine.record_crash_states();
+    let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    store.log.save_vote(&Vote::new(3, 7)).await.unwrap();
+    let large = |term, index| common::entry_with_payload(term, index, vec![term as u8; 300_000]);
     let first = [large(1, 0), entry(1, 1), large(1, 2), large(1, 3)];
-    opened.log.blocking_append(first.clone()).await.unwrap();
-    opened.log.truncate(log_id(1, 2)).await.unwrap();
+    store.log.blocking_append(first.clone()).await.unwrap();
+    store.log.truncate(log_id(1, 2)).await.unwrap();
     let second = [large(2, 2), entry(2, 3)];
-    opened.log.blocking_append(second.clone()).await.unwrap();
-    opened.close();
+    store.log.blocking_append(second.clone()).await.unwrap();
+    store.close();
 
     let mut lengths = Vec::new();
-    for left in engine.moments() {
-        let mut again = open_engine(Arc::new(left)).unwrap();
-        let entries = again.log.try_get_log_entries(..).await.unwrap();
-        for (index, found) in entries.iter().enumerate() {
+    for crashed_engine in engine.crash_states() {
+        let mut reopened = open_store(Arc::new(crashed_engine)).unwrap();
+        let entries = reopened.log.try_get_log_entries(..).await.unwrap();
+        for (index, actual) in entries.iter().enumerate() {
             let written = second.iter().chain(&first);
-            assert!(written.clone().any(|entry| entry == found), "entry {index}");
+            assert!(
+                written.clone().any(|entry| entry == actual),
+                "entry {index}"
+            );
         }
         lengths.push(entries.len());
-        append(&mut again, 3, entries.len() as u64..6).await;
-        again.close();
+        append_and_apply(&mut reopened, 3, entries.len() as u64..6).await;
+        reopened.close();
     }
     lengths.dedup();
     assert_eq!(lengths, [0, 1, 2, 3, 4, 3, 2, 3, 4]);
 }
 
-/// No key tells how many parts an entry has.
+/// Keys do not record how many parts an entry has, so startup cannot detect this.
 #[tokio::test]
-async fn a_last_part_that_is_missing_shows_when_the_entry_is_read() {
+async fn missing_last_part_is_detected_on_read() {
     let engine = Arc::new(MemoryEngine::new());
-    let mut filled = filled(&engine).await;
-    let large = common::entry_with(2, 20, vec![1; 200_000]);
+    let mut store = open_populated(&engine).await;
+    let large = common::entry_with_payload(2, 20, vec![1; 200_000]);
     let entries = vec![large, entry(2, 21)];
-    filled.log.blocking_append(entries).await.unwrap();
-    filled.close();
-    let is_there = |part: &u16| {
+    store.log.blocking_append(entries).await.unwrap();
+    store.close();
+    let part_exists = |part: &u16| {
         engine
             .get(Tree::Log, &log_key(20, *part))
             .unwrap()
             .is_some()
     };
-    let last = (0..).take_while(is_there).last().unwrap();
-    assert!(last > 0, "entry 20 is in one part");
+    let last_part = (0..).take_while(part_exists).last().unwrap();
+    assert!(last_part > 0, "entry 20 should have several parts");
     let broken = engine.after_crash();
-    remove(&broken, log_key(20, last));
-    let mut opened = open_engine(Arc::new(broken)).unwrap();
-    let error = opened.log.try_get_log_entries(..).await.unwrap_err();
+    remove_log_key(&broken, log_key(20, last_part));
+    let mut store = open_store(Arc::new(broken)).unwrap();
+    let error = store.log.try_get_log_entries(..).await.unwrap_err();
     assert!(error.to_string().contains("corrupt"), "{error}");
-    assert!(opened.log.health().error().is_some());
+    assert!(store.log.health().error().is_some());
 }
 
-fn remove(engine: &MemoryEngine, key: Vec<u8>) {
+fn remove_log_key(engine: &MemoryEngine, key: Vec<u8>) {
     let tree = Tree::Log;
     assert!(engine.get(tree, &key).unwrap().is_some(), "{key:02x?}");
     engine.write(vec![Write::Remove { tree, key }]).unwrap();
 }
 
-/// Whole records whose numbers would overflow at the next step.
+/// The records have valid checksums, but indexes that would overflow when incremented.
 #[tokio::test]
-async fn numbers_beyond_all_counting_are_refused() {
-    let engine = filled_engine().await;
+async fn out_of_range_indexes_are_rejected() {
+    let engine = populated_engine().await;
     for (key, format) in [("purged", *b"QPUR"), ("committed", *b"QCOM")] {
         let broken = engine.after_crash();
         let record = broken.get(Tree::Meta, key.as_bytes()).unwrap().unwrap();
         let format = Format::new(format, 1);
-        let mut body = frame::open_raw(format, &record).unwrap().to_vec();
-        // The index is one of the record's words; no word of it may be this.
-        for at in (0..body.len() - 7).step_by(8) {
-            body[at..at + 8].fill(0xff);
-            put(&broken, Tree::Meta, key, frame::seal_raw(format, &body));
+        let mut body = frame::decode_raw(format, &record).unwrap().to_vec();
+        // Set every 64-bit word of the record, including the index, to `u64::MAX`.
+        for offset in (0..body.len() - 7).step_by(8) {
+            body[offset..offset + 8].fill(0xff);
+            put(&broken, Tree::Meta, key, frame::encode_raw(format, &body));
         }
         assert!(
-            matches!(refusal(broken), StoreError::Corrupt { .. }),
+            matches!(open_error(broken), StoreError::Corrupt { .. }),
             "{key}"
         );
     }
 }
 
 #[tokio::test]
-async fn newer_formats_are_refused_and_nothing_is_deleted() {
-    let engine = filled_engine().await;
+async fn newer_formats_are_rejected_without_changes() {
+    let engine = populated_engine().await;
     let records: [(&str, &[u8; 4]); 5] = [
         ("format", b"QSTO"),
         ("vote", b"QVOT"),
@@ -315,41 +318,41 @@ async fn newer_formats_are_refused_and_nothing_is_deleted() {
         ("purged", b"QPUR"),
         ("snapshot", b"QSNM"),
     ];
-    for (key, kind) in records {
+    for (key, magic) in records {
         let newer = engine.after_crash();
-        let sealed = frame::seal_raw(Format::new(*kind, 2), b"who knows");
-        put(&newer, Tree::Meta, key, sealed);
-        // Leftovers stay as well.
+        let encoded = frame::encode_raw(Format::new(*magic, 2), b"future data");
+        put(&newer, Tree::Meta, key, encoded);
+        // A rejected store must not even have its leftover entries removed.
         put(&newer, Tree::Log, log_key(1, 0), vec![1]);
-        let error = refusal(newer);
+        let error = open_error(newer);
         assert!(
-            matches!(&error, StoreError::NewerFormat { place, found: 2, known: 1 } if place.contains(key)),
+            matches!(&error, StoreError::NewerFormat { location: place, found: 2, supported: 1 } if place.contains(key)),
             "{error}"
         );
         assert!(error.to_string().contains("nothing was changed"));
     }
     let newer = engine.after_crash();
-    let sealed = frame::seal_raw(Format::new(*b"QLOG", 2), b"who knows");
-    put(&newer, Tree::Log, log_key(19, 0), sealed);
-    assert!(matches!(refusal(newer), StoreError::NewerFormat { .. }));
+    let encoded = frame::encode_raw(Format::new(*b"QLOG", 2), b"future data");
+    put(&newer, Tree::Log, log_key(19, 0), encoded);
+    assert!(matches!(open_error(newer), StoreError::NewerFormat { .. }));
 }
 
 #[tokio::test]
-async fn data_without_a_format_record_is_refused() {
-    let engine = filled_engine().await.after_crash();
+async fn missing_format_record_is_rejected() {
+    let engine = populated_engine().await.after_crash();
     let key = b"format".to_vec();
     let tree = Tree::Meta;
     engine.write(vec![Write::Remove { tree, key }]).unwrap();
-    assert!(matches!(refusal(engine), StoreError::Corrupt { .. }));
+    assert!(matches!(open_error(engine), StoreError::Corrupt { .. }));
 }
 
 #[tokio::test]
-async fn a_log_purged_without_its_snapshot_is_refused() {
-    let engine = filled_engine().await.after_crash();
+async fn purged_log_without_snapshot_is_rejected() {
+    let engine = populated_engine().await.after_crash();
     let key = b"snapshot".to_vec();
     let tree = Tree::Meta;
     engine.write(vec![Write::Remove { tree, key }]).unwrap();
-    let error = refusal(engine);
+    let error = open_error(engine);
     assert!(
         error.to_string().contains("purged up to Some(4)"),
         "{error}"
@@ -357,46 +360,42 @@ async fn a_log_purged_without_its_snapshot_is_refused() {
 }
 
 #[tokio::test]
-async fn the_commit_never_goes_back_and_never_beyond_the_log() {
+async fn stored_commit_never_decreases_or_exceeds_log() {
     let engine = Arc::new(MemoryEngine::new());
-    let mut opened = filled(&engine).await;
-    opened.log.save_committed(Some(log_id(1, 8))).await.unwrap();
-    opened.log.save_committed(None).await.unwrap();
+    let mut store = open_populated(&engine).await;
+    store.log.save_committed(Some(log_id(1, 8))).await.unwrap();
+    store.log.save_committed(None).await.unwrap();
     assert_eq!(
-        opened.log.read_committed().await.unwrap(),
+        store.log.read_committed().await.unwrap(),
         Some(log_id(2, 15))
     );
-    opened.close();
-    let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    store.close();
+    let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
     assert_eq!(
-        opened.log.read_committed().await.unwrap(),
+        store.log.read_committed().await.unwrap(),
         Some(log_id(2, 15))
     );
-    opened
-        .log
-        .save_committed(Some(log_id(9, 99)))
-        .await
-        .unwrap();
-    opened.close();
-    let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    store.log.save_committed(Some(log_id(9, 99))).await.unwrap();
+    store.close();
+    let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
     assert_eq!(
-        opened.log.read_committed().await.unwrap(),
+        store.log.read_committed().await.unwrap(),
         Some(log_id(2, 15)),
-        "the log does not reach to 99"
+        "a commit index beyond the end of the log must not be persisted"
     );
-    opened.close();
+    store.close();
 }
 
 #[tokio::test]
-async fn a_log_that_ends_before_the_commit_is_refused() {
-    let engine = filled_engine().await.after_crash();
+async fn log_ending_before_commit_is_rejected() {
+    let engine = populated_engine().await.after_crash();
     let tree = Tree::Log;
     let beyond_14 = engine
         .keys(tree, &log_key(15, 0), &[0xff; 16], 100)
         .unwrap();
-    let removes = beyond_14.into_iter().map(|key| Write::Remove { tree, key });
-    engine.write(removes.collect()).unwrap();
-    let error = refusal(engine).to_string();
+    let removals = beyond_14.into_iter().map(|key| Write::Remove { tree, key });
+    engine.write(removals.collect()).unwrap();
+    let error = open_error(engine).to_string();
     assert!(
         error.contains("2-15 was committed, but the last one is 2-14"),
         "{error}"
@@ -404,50 +403,50 @@ async fn a_log_that_ends_before_the_commit_is_refused() {
 }
 
 #[tokio::test]
-async fn a_log_that_holds_another_entry_than_the_committed_is_refused() {
-    let engine = filled_engine().await.after_crash();
+async fn log_conflicting_with_commit_is_rejected() {
+    let engine = populated_engine().await.after_crash();
     let other = Arc::new(MemoryEngine::new());
-    let mut opened = open_engine(Arc::clone(&other) as Arc<dyn Engine>).unwrap();
-    common::append(&mut opened.log, 1, 0..16).await;
-    opened.close();
+    let mut store = open_store(Arc::clone(&other) as Arc<dyn Engine>).unwrap();
+    common::vote_and_append(&mut store.log, 1, 0..16).await;
+    store.close();
     let uncommitted = other.get(Tree::Log, &log_key(15, 0)).unwrap().unwrap();
     put(&engine, Tree::Log, log_key(15, 0), uncommitted);
-    let error = refusal(engine).to_string();
+    let error = open_error(engine).to_string();
     assert!(error.contains("but the log holds 1-15"), "{error}");
 }
 
 #[tokio::test]
-async fn a_vote_older_than_the_log_is_refused() {
-    let engine = filled_engine().await;
+async fn vote_older_than_log_is_rejected() {
+    let engine = populated_engine().await;
     let older = Arc::new(MemoryEngine::new());
-    let mut opened = open_engine(Arc::clone(&older) as Arc<dyn Engine>).unwrap();
-    opened.log.save_vote(&Vote::new(1, 7)).await.unwrap();
-    opened.close();
+    let mut store = open_store(Arc::clone(&older) as Arc<dyn Engine>).unwrap();
+    store.log.save_vote(&Vote::new(1, 7)).await.unwrap();
+    store.close();
     let vote = older.get(Tree::Meta, b"vote").unwrap().unwrap();
     put(engine.as_ref(), Tree::Meta, "vote", vote);
-    let error = refusal(engine.after_crash()).to_string();
-    assert!(error.contains("it is of term 1"), "{error}");
+    let error = open_error(engine.after_crash()).to_string();
+    assert!(error.contains("the vote is for term 1"), "{error}");
 }
 
 #[tokio::test]
-async fn truncation_removes_the_tail_for_good() {
+async fn truncation_is_durable() {
     let engine = Arc::new(MemoryEngine::new());
-    let mut opened = filled(&engine).await;
-    opened.log.truncate(log_id(2, 17)).await.unwrap();
-    let state = opened.log.get_log_state().await.unwrap();
+    let mut store = open_populated(&engine).await;
+    store.log.truncate(log_id(2, 17)).await.unwrap();
+    let state = store.log.get_log_state().await.unwrap();
     assert_eq!(state.last_log_id, Some(log_id(2, 16)));
     assert!(
-        opened
+        store
             .log
             .try_get_log_entries(17..)
             .await
             .unwrap()
             .is_empty()
     );
-    append(&mut opened, 4, 17..18).await;
-    let mut again = open_engine(Arc::new(engine.after_power_loss())).unwrap();
-    let entries = again.log.try_get_log_entries(16..).await.unwrap();
+    append_and_apply(&mut store, 4, 17..18).await;
+    let mut reopened = open_store(Arc::new(engine.after_power_loss())).unwrap();
+    let entries = reopened.log.try_get_log_entries(16..).await.unwrap();
     assert_eq!(entries, [entry(2, 16), entry(4, 17)]);
-    again.close();
-    opened.close();
+    reopened.close();
+    store.close();
 }

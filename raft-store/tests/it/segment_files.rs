@@ -1,4 +1,4 @@
-//! Segment files: what a crash leaves of them, damage, and the room that they take.
+//! Tests of the segment engine's files: crash recovery, corruption detection and space reclamation.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use proptest::prelude::*;
 use quorate_raft_store::{Engine as _, SegmentEngine, SegmentOptions, StoreError, Tree, Write};
 
-const END: [u8; 16] = [0xff; 16];
-const BLOCK: u64 = 4096;
-/// Two blocks to begin with: a test need not write much to fill them.
-const SMALL: SegmentOptions = SegmentOptions {
-    first_bytes: 8 << 10,
-    largest_bytes: 32 << 10,
+const KEY_UPPER_BOUND: [u8; 16] = [0xff; 16];
+const BLOCK_BYTES: u64 = 4096;
+/// Segments that start at two blocks, so that tests fill them quickly.
+const SMALL_SEGMENTS: SegmentOptions = SegmentOptions {
+    initial_segment_bytes: 8 << 10,
+    max_segment_bytes: 32 << 10,
 };
 
 type Pairs = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
@@ -42,39 +42,48 @@ fn apply(pairs: &mut Pairs, batch: &[Write]) {
 fn contents(engine: &SegmentEngine) -> Pairs {
     let mut pairs = Pairs::new();
     for tree in Tree::ALL {
-        let found = engine.range(tree, &[], &END, usize::MAX).unwrap();
-        pairs.extend(found.into_iter().map(|(key, value)| ((tree, key), value)));
+        let stored_pairs = engine
+            .range(tree, &[], &KEY_UPPER_BOUND, usize::MAX)
+            .unwrap();
+        pairs.extend(
+            stored_pairs
+                .into_iter()
+                .map(|(key, value)| ((tree, key), value)),
+        );
     }
     pairs
 }
 
-fn segments(directory: &Path) -> Vec<PathBuf> {
+fn segment_paths(directory: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let mut paths: Vec<_> = paths
-        .filter(|path| path.extension().is_some_and(|it| it == "segment"))
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "segment")
+        })
         .collect();
     paths.sort();
     paths
 }
 
-fn overwrite(path: &Path, at: u64, bytes: &[u8]) {
+fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
     let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
-    file.write_all_at(bytes, at).unwrap();
+    file.write_all_at(bytes, offset).unwrap();
 }
 
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<Write>),
     Sync,
-    /// The process ends there and then.
+    /// Drops the engine without syncing, and reopens it.
     Crash,
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let tree = prop::sample::select(Tree::ALL.to_vec());
     let write = (tree, 0..40_u64, 0..3_000_usize, prop::bool::weighted(0.4));
-    let write = write.prop_map(|(tree, key, length, removes)| match removes {
+    let write = write.prop_map(|(tree, key, length, is_removal)| match is_removal {
         true => remove(tree, key),
         false => put(tree, key, length),
     });
@@ -89,43 +98,43 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// After a crash there is what was there after some batch since the last sync.
+    /// After a crash, the contents must equal those at the last sync or after some later batch.
     #[test]
-    fn what_was_synced_is_there_and_batches_are_whole(steps in steps()) {
+    fn synced_writes_survive_and_batches_are_atomic(steps in steps()) {
         let directory = tempfile::tempdir().unwrap();
-        let open = || SegmentEngine::open_with(directory.path(), SMALL).unwrap();
+        let open = || SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
         let mut engine = open();
-        let mut now = Pairs::new();
-        let mut since_sync = vec![now.clone()];
+        let mut expected = Pairs::new();
+        let mut states_since_sync = vec![expected.clone()];
         for step in steps {
             match step {
                 Step::Write(batch) => {
-                    apply(&mut now, &batch);
-                    since_sync.push(now.clone());
+                    apply(&mut expected, &batch);
+                    states_since_sync.push(expected.clone());
                     engine.write(batch).unwrap();
                 }
                 Step::Sync => {
                     engine.sync().unwrap();
-                    since_sync = vec![now.clone()];
+                    states_since_sync = vec![expected.clone()];
                 }
                 Step::Crash => {
                     drop(engine);
                     engine = open();
-                    let found = contents(&engine);
-                    prop_assert!(since_sync.contains(&found));
-                    now = found;
-                    since_sync = vec![now.clone()];
+                    let recovered = contents(&engine);
+                    prop_assert!(states_since_sync.contains(&recovered));
+                    expected = recovered;
+                    states_since_sync = vec![expected.clone()];
                 }
             }
-            prop_assert!(contents(&engine) == now);
+            prop_assert!(contents(&engine) == expected);
         }
     }
 }
 
 #[test]
-fn a_log_that_moves_on_takes_no_more_room() {
+fn disk_usage_is_bounded_when_old_entries_are_removed() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
+    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
     engine.write(vec![put(Tree::Meta, 1, 100)]).unwrap();
     for index in 0..2_000 {
         let mut batch = vec![put(Tree::Log, index, 1_000)];
@@ -133,27 +142,26 @@ fn a_log_that_moves_on_takes_no_more_room() {
         engine.write(batch).unwrap();
         engine.sync().unwrap();
     }
-    // 50 entries of a block each are 200 KiB.
-    // The watermark file is not counted.
-    let files = std::fs::read_dir(directory.path()).unwrap().count() - 1;
-    assert!(files <= 10, "{files} files");
+    // The 50 live entries take one block each, 200 KiB in total. The watermark file is not counted.
+    let file_count = std::fs::read_dir(directory.path()).unwrap().count() - 1;
+    assert!(file_count <= 10, "{file_count} files");
     drop(engine);
-    let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
+    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
     assert_eq!(contents(&engine).len(), 51);
 }
 
-/// Whoever reads is not disturbed when the segment is used again.
+/// A concurrent reader must never see the contents of a recycled segment.
 #[test]
-fn values_can_be_read_while_they_go() {
+fn reads_are_correct_during_segment_reuse() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
+    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
-            let mut read = 0;
-            while read < 20_000 {
-                for (key, value) in engine.range(Tree::Log, &[], &END, 20).unwrap() {
+            let mut values_read = 0;
+            while values_read < 20_000 {
+                for (key, value) in engine.range(Tree::Log, &[], &KEY_UPPER_BOUND, 20).unwrap() {
                     assert!(value.iter().all(|byte| *byte == key[7]), "{key:?}");
-                    read += 1;
+                    values_read += 1;
                 }
             }
         });
@@ -170,10 +178,10 @@ fn values_can_be_read_while_they_go() {
     });
 }
 
-/// Some 40 frames in several segments.
-fn written() -> tempfile::TempDir {
+/// Creates an engine directory with 40 frames (one per sync) spread over several segments.
+fn populated_directory() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
+    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
     for index in 0..40 {
         engine.write(vec![put(Tree::Log, index, 1_000)]).unwrap();
         engine.sync().unwrap();
@@ -181,96 +189,97 @@ fn written() -> tempfile::TempDir {
     directory
 }
 
-fn refusal(directory: &Path) -> String {
-    let before: Vec<_> = segments(directory)
+/// Asserts that opening the engine fails without modifying its segments, and returns the message.
+fn open_error(directory: &Path) -> String {
+    let before: Vec<_> = segment_paths(directory)
         .iter()
         .map(|path| std::fs::read(path).unwrap())
         .collect();
-    let error = SegmentEngine::open_with(directory, SMALL).unwrap_err();
-    let after = segments(directory);
-    let is_same = after
+    let error = SegmentEngine::open_with(directory, SMALL_SEGMENTS).unwrap_err();
+    let after = segment_paths(directory);
+    let is_unchanged = after
         .iter()
         .map(|path| std::fs::read(path).unwrap())
         .eq(before);
-    assert!(is_same, "a refusal must change nothing");
+    assert!(is_unchanged, "a failed open must not modify the segments");
     assert!(!matches!(error, StoreError::Disk { .. }), "{error}");
-    let text = error.to_string();
-    assert!(text.contains(directory.to_str().unwrap()), "{text}");
-    text
+    let message = error.to_string();
+    assert!(message.contains(directory.to_str().unwrap()), "{message}");
+    message
 }
 
 #[test]
-fn half_a_frame_at_the_end_was_never_promised() {
-    let directory = written();
-    // A crash during a write leaves the watermark as it was before.
+fn torn_unacknowledged_frame_is_dropped() {
+    let directory = populated_directory();
+    // The watermark file counts acknowledged frames. A crash during a write leaves it unchanged.
     let watermark = directory.path().join("watermark");
     let before = std::fs::read(&watermark).unwrap();
-    let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
+    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
     engine.write(vec![put(Tree::Log, 40, 1_000)]).unwrap();
     engine.sync().unwrap();
     drop(engine);
     std::fs::write(&watermark, before).unwrap();
-    let newest = segments(directory.path()).pop().unwrap();
+    let newest = segment_paths(directory.path()).pop().unwrap();
     let bytes = std::fs::read(&newest).unwrap();
-    let mut blocks = bytes.chunks(BLOCK as usize);
-    let last = blocks.rposition(|block| block.iter().any(|byte| *byte != 0));
-    let last = last.unwrap() as u64 * BLOCK;
-    overwrite(&newest, last + 500, &[0xa5; 100]);
-    let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
+    let mut blocks = bytes.chunks(BLOCK_BYTES as usize);
+    let last_block = blocks.rposition(|block| block.iter().any(|byte| *byte != 0));
+    let last_block = last_block.unwrap() as u64 * BLOCK_BYTES;
+    overwrite(&newest, last_block + 500, &[0xa5; 100]);
+    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
     assert_eq!(contents(&engine).len(), 40);
     engine.write(vec![put(Tree::Log, 77, 10)]).unwrap();
     engine.sync().unwrap();
     drop(engine);
-    let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
+    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
     assert_eq!(contents(&engine).len(), 41);
 }
 
 #[test]
-fn damage_is_named_and_nothing_is_changed() {
-    let damaged = |at| {
-        let directory = written();
-        for path in segments(directory.path()).iter().rev().skip(1).take(1) {
-            overwrite(path, at, &[0xa5; 8]);
+fn corruption_is_reported_without_changes() {
+    let error_for_damage_at = |offset| {
+        let directory = populated_directory();
+        for path in segment_paths(directory.path()).iter().rev().skip(1).take(1) {
+            overwrite(path, offset, &[0xa5; 8]);
         }
-        refusal(directory.path())
+        open_error(directory.path())
     };
-    assert!(damaged(0).contains("does not begin like a segment"));
-    assert!(damaged(20).contains("does not begin like a segment"));
-    // The head of a frame, and what it holds.
-    assert!(damaged(2 * BLOCK + 5).contains("is damaged, and frame"));
-    assert!(damaged(2 * BLOCK + 500).contains("is damaged, and frame"));
+    assert!(error_for_damage_at(0).contains("segment header is invalid"));
+    assert!(error_for_damage_at(20).contains("segment header is invalid"));
+    // Damage to a frame's header, then to its body.
+    assert!(error_for_damage_at(2 * BLOCK_BYTES + 5).contains("is damaged, but the later frame"));
+    assert!(error_for_damage_at(2 * BLOCK_BYTES + 500).contains("is damaged, but the later frame"));
 
-    let directory = written();
-    std::fs::remove_file(&segments(directory.path())[1]).unwrap();
-    assert!(refusal(directory.path()).contains("was to follow"));
+    let directory = populated_directory();
+    std::fs::remove_file(&segment_paths(directory.path())[1]).unwrap();
+    assert!(open_error(directory.path()).contains("was expected"));
 }
 
 #[test]
-fn a_newer_version_is_refused() {
-    let directory = written();
-    overwrite(&segments(directory.path())[0], 4, &[2]);
-    assert!(refusal(directory.path()).contains("format version 2"));
+fn newer_version_is_rejected() {
+    let directory = populated_directory();
+    overwrite(&segment_paths(directory.path())[0], 4, &[2]);
+    assert!(open_error(directory.path()).contains("format version 2"));
 }
 
 #[test]
-fn several_are_made_together_and_none_is_made_again() {
+fn shards_are_created_together_and_never_recreated() {
     let parent = tempfile::tempdir().unwrap();
-    let directory = parent.path().join("several");
-    // What a crash left of an earlier attempt.
-    std::fs::create_dir_all(parent.path().join("several.unfinished/0/junk")).unwrap();
-    for value in 0..2 {
-        let engines = SegmentEngine::open_several(&directory, 3).unwrap();
-        assert_eq!(contents(&engines[2]).len(), value);
+    let directory = parent.path().join("shards");
+    // Leftovers of an earlier attempt that was interrupted by a crash.
+    std::fs::create_dir_all(parent.path().join("shards.unfinished/0/junk")).unwrap();
+    for expected_len in 0..2 {
+        let engines = SegmentEngine::open_shards(&directory, 3).unwrap();
+        assert_eq!(contents(&engines[2]).len(), expected_len);
         engines[2].write(vec![put(Tree::Log, 1, 1)]).unwrap();
         engines[2].sync().unwrap();
     }
-    let missed = |place: &str| {
-        let error = SegmentEngine::open_several(&directory, 3).unwrap_err();
-        let expected = format!("{place} is corrupt: it is missing");
+    let assert_missing = |location: &str| {
+        let error = SegmentEngine::open_shards(&directory, 3).unwrap_err();
+        let expected = format!("{location} is corrupt: it is missing");
         assert!(error.to_string().contains(&expected), "{error}");
     };
-    std::fs::remove_file(&segments(&directory.join("1"))[0]).unwrap();
-    missed("several/1");
+    std::fs::remove_file(&segment_paths(&directory.join("1"))[0]).unwrap();
+    assert_missing("shards/1");
     std::fs::remove_dir_all(&directory).unwrap();
-    missed("several/0");
+    assert_missing("shards/0");
 }

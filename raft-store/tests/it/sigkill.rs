@@ -1,5 +1,4 @@
-//! A process that acknowledges writes and is killed at random points loses
-//! nothing it acknowledged.
+//! Tests that a writing child process that is killed at random points loses no acknowledged write.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -7,34 +6,34 @@ use std::time::Duration;
 
 use quorate_faults::scale;
 
-use crate::common::process::{Acknowledged, Writer};
+use crate::common::process::{Acknowledged, WriterProcess};
 use crate::common::verify::verify;
-use crate::common::{DATABASES, Random};
+use crate::common::{DISK_ENGINES, Random};
 
 #[test]
 fn sigkill_on_fresh_databases_loses_nothing() {
     let mut random = Random(17);
     for round in 0..scale::rounds(3, 25) {
         let directory = tempfile::tempdir().unwrap();
-        for path in DATABASES.map(|name| directory.path().join(name)) {
-            let acknowledged = kill_after_first(&path, random.below(60));
-            expect(&path, round, &acknowledged);
+        for path in DISK_ENGINES.map(|name| directory.path().join(name)) {
+            let acknowledged = kill_after_first_ack(&path, random.below(60));
+            assert_nothing_lost(&path, round, &acknowledged);
         }
     }
 }
 
 #[test]
-fn sigkill_on_an_old_database_loses_nothing() {
+fn sigkill_on_existing_database_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut random = Random(23);
-    for path in DATABASES.map(|name| directory.path().join(name)) {
-        // Enough entries for a snapshot, however little the timed rounds write.
-        let mut acknowledged = Writer::start(&path, Some(200), &[]).wait();
+    for path in DISK_ENGINES.map(|name| directory.path().join(name)) {
+        // Write enough entries to trigger a snapshot, however few the timed rounds add.
+        let mut acknowledged = WriterProcess::start(&path, Some(200), &[]).wait();
         assert!(acknowledged.done, "{acknowledged:?}");
         for round in 0..scale::rounds(3, 25) {
-            let more = kill_after_first(&path, random.below(250));
-            acknowledged = more.after(&acknowledged);
-            expect(&path, round, &acknowledged);
+            let latest = kill_after_first_ack(&path, random.below(250));
+            acknowledged = latest.merge(&acknowledged);
+            assert_nothing_lost(&path, round, &acknowledged);
         }
     }
 }
@@ -44,27 +43,30 @@ fn sigkill_while_opening_loses_nothing() {
     let mut random = Random(43);
     for round in 0..scale::rounds(3, 25) {
         let directory = tempfile::tempdir().unwrap();
-        for path in DATABASES.map(|name| directory.path().join(name)) {
-            kill_after(Writer::start(&path, None, &[]), random.below(40));
-            let written = Writer::start(&path, Some(20), &[]).wait();
+        for path in DISK_ENGINES.map(|name| directory.path().join(name)) {
+            kill_after(WriterProcess::start(&path, None, &[]), random.below(40));
+            let written = WriterProcess::start(&path, Some(20), &[]).wait();
             assert!(written.done, "round {round}: {written:?}");
-            let reopened = kill_after(Writer::start(&path, None, &[]), random.below(40));
-            expect(&path, round, &reopened.after(&written));
+            let reopened = kill_after(WriterProcess::start(&path, None, &[]), random.below(40));
+            assert_nothing_lost(&path, round, &reopened.merge(&written));
         }
     }
 }
 
-fn expect(path: &Path, round: u64, acknowledged: &Acknowledged) {
-    let kept = verify(path, acknowledged);
-    kept.unwrap_or_else(|lost| panic!("{}, round {round}: {lost}", path.display()));
+fn assert_nothing_lost(path: &Path, round: u64, acknowledged: &Acknowledged) {
+    let result = verify(path, acknowledged);
+    result.unwrap_or_else(|error| panic!("{}, round {round}: {error}", path.display()));
 }
 
-fn kill_after_first(path: &Path, milliseconds: u64) -> Acknowledged {
-    kill_after(Writer::start(path, None, &[]).after_first(), milliseconds)
+fn kill_after_first_ack(path: &Path, delay_ms: u64) -> Acknowledged {
+    kill_after(
+        WriterProcess::start(path, None, &[]).wait_for_first_ack(),
+        delay_ms,
+    )
 }
 
-fn kill_after(writer: Writer, milliseconds: u64) -> Acknowledged {
-    std::thread::sleep(Duration::from_millis(milliseconds));
+fn kill_after(writer: WriterProcess, delay_ms: u64) -> Acknowledged {
+    std::thread::sleep(Duration::from_millis(delay_ms));
     let acknowledged = writer.kill();
     assert!(acknowledged.failure.is_none(), "{acknowledged:?}");
     acknowledged

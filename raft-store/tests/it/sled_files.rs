@@ -1,4 +1,4 @@
-//! What becomes of sled's files: leftovers, damage, and those of another layout.
+//! Tests how the sled engine handles crash leftovers, corrupt files and incompatible layouts.
 
 use quorate_faults::files::wait_until_unlocked;
 use quorate_raft_store::{Engine as _, SledEngine, Tree, Write};
@@ -11,23 +11,23 @@ fn put(engine: &SledEngine, key: Vec<u8>, value: Vec<u8>) {
 }
 
 #[test]
-fn a_leftover_of_a_sled_snapshot_does_not_matter() {
+fn partial_sled_snapshot_is_removed() {
     let directory = tempfile::tempdir().unwrap();
-    let put_one = |value: u8| {
+    let open_and_put = |value: u8| {
         let engine = open_sled(directory.path()).unwrap();
         put(&engine, b"key".to_vec(), vec![value]);
         engine.sync().unwrap();
     };
-    put_one(1);
+    open_and_put(1);
     let leftover = directory.path().join("snap.00000000FFFFFFFF.generating");
     std::fs::write(&leftover, b"half of a snapsh").unwrap();
-    put_one(2);
+    open_and_put(2);
     assert!(!leftover.exists());
 }
 
-/// A kill in the middle leaves files that sled calls corrupt.
+/// A kill during creation leaves files that sled would report as corrupt.
 #[test]
-fn a_database_that_was_never_finished_is_begun_anew() {
+fn partially_created_database_is_recreated() {
     let directory = tempfile::tempdir().unwrap();
     for name in ["unfinished", "db", "conf"] {
         std::fs::write(directory.path().join(name), b"half of it").unwrap();
@@ -42,9 +42,9 @@ fn a_database_that_was_never_finished_is_begun_anew() {
     }
 }
 
-/// It is not begun anew: what it had promised would be forgotten.
+/// The database must not be recreated, which would silently forget acknowledged writes.
 #[test]
-fn a_database_without_its_data_is_refused() {
+fn missing_data_file_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     drop(open_sled(directory.path()).unwrap());
     std::fs::remove_file(directory.path().join("db")).unwrap();
@@ -53,7 +53,7 @@ fn a_database_without_its_data_is_refused() {
 }
 
 #[test]
-fn damage_to_sled_files_does_not_go_unseen() {
+fn corrupt_files_are_detected() {
     let directory = tempfile::tempdir().unwrap();
     {
         let engine = open_sled(directory.path()).unwrap();
@@ -67,7 +67,7 @@ fn damage_to_sled_files_does_not_go_unseen() {
         copy_directory(directory.path(), copy.path());
         let path = copy.path().join(name);
         let mut bytes = std::fs::read(&path).unwrap();
-        // Every second block, so that it is not just what sled has rewritten elsewhere.
+        // Damage every second block, so that live data is hit and not only obsolete pages.
         for block in bytes.chunks_mut(8 << 10).step_by(2) {
             block.fill(0xa5);
         }
@@ -83,23 +83,23 @@ fn damaged_conf_file_is_reported_as_corruption() {
     drop(open_sled(directory.path()).unwrap());
     let path = directory.path().join("conf");
     let intact = std::fs::read(&path).unwrap();
-    for at in 0..intact.len() {
+    for offset in 0..intact.len() {
         let mut bytes = intact.clone();
-        bytes[at] ^= 1;
+        bytes[offset] ^= 1;
         std::fs::write(&path, bytes).unwrap();
         let error = open_sled(directory.path()).unwrap_err().to_string();
-        assert!(error.contains("conf is corrupt"), "byte {at}: {error}");
+        assert!(error.contains("conf is corrupt"), "byte {offset}: {error}");
     }
     std::fs::write(&path, intact).unwrap();
     open_sled(directory.path()).unwrap();
 }
 
-/// Such a database is not opened with what would destroy it.
+/// Opening a database with the wrong segment size would destroy it.
 #[test]
-fn segments_of_another_size_are_refused() {
+fn different_segment_size_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
-    let other = sled::Config::new().path(directory.path());
-    drop(other.segment_size(8 << 20).open().unwrap());
+    let other_config = sled::Config::new().path(directory.path());
+    drop(other_config.segment_size(8 << 20).open().unwrap());
     wait_until_unlocked(&directory.path().join("db"));
     let empty = tempfile::tempdir().unwrap();
     drop(SledEngine::open(empty.path()).unwrap());
@@ -107,9 +107,12 @@ fn segments_of_another_size_are_refused() {
     std::fs::copy(empty.path().join("watermark"), watermark).unwrap();
     let before = std::fs::read(directory.path().join("db")).unwrap();
     let error = open_sled(directory.path()).unwrap_err().to_string();
-    assert!(error.contains("has another layout"), "{error}");
+    assert!(error.contains("incompatible with this build"), "{error}");
     let after = std::fs::read(directory.path().join("db")).unwrap();
-    assert!(before == after, "it was changed");
+    assert!(
+        before == after,
+        "a failed open must not modify the database"
+    );
 }
 
 fn copy_directory(from: &std::path::Path, to: &std::path::Path) {

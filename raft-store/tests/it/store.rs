@@ -1,4 +1,5 @@
-//! The store at work: what is acknowledged when, snapshots, errors.
+//! Tests of the running Raft store: acknowledgement after sync, read limits, snapshots, purging and
+//! error handling.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
@@ -14,17 +15,17 @@ use quorate_raft_store::{
 };
 
 use crate::common::{
-    self, ChainMachine, Opened, TestTypes, entry, entry_with, log_id, open_engine,
+    self, HashChainMachine, TestStore, TestTypes, entry, entry_with_payload, log_id, open_store,
 };
 
-async fn append(opened: &mut Opened, range: std::ops::Range<u64>) {
-    let entries = common::append(&mut opened.log, 1, range).await;
-    opened.states.apply(entries).await.unwrap();
+async fn append_and_apply(store: &mut TestStore, range: std::ops::Range<u64>) {
+    let entries = common::vote_and_append(&mut store.log, 1, range).await;
+    store.state_machine.apply(entries).await.unwrap();
 }
 
-async fn snapshot(opened: &mut Opened) -> openraft::Snapshot<TestTypes> {
-    opened
-        .states
+async fn build_snapshot(store: &mut TestStore) -> openraft::Snapshot<TestTypes> {
+    store
+        .state_machine
         .get_snapshot_builder()
         .await
         .build_snapshot()
@@ -32,8 +33,8 @@ async fn snapshot(opened: &mut Opened) -> openraft::Snapshot<TestTypes> {
         .unwrap()
 }
 
-/// Polled often enough that a job which can be done is done.
-async fn settle() {
+/// Yields often enough for every runnable job to complete.
+async fn run_pending_tasks() {
     for _ in 0..200 {
         tokio::task::yield_now().await;
     }
@@ -42,109 +43,110 @@ async fn settle() {
 #[tokio::test]
 async fn nothing_is_acknowledged_before_the_sync() {
     let engine = Arc::new(MemoryEngine::new());
-    let machine = Arc::new(RwLock::new(ChainMachine::default()));
+    let machine = Arc::new(RwLock::new(HashChainMachine::default()));
     let config = StoreConfig {
         offload: Offload::Inline,
         ..StoreConfig::default()
     };
-    let shared = Arc::clone(&engine) as Arc<dyn Engine>;
-    let (mut log, _states, worker) = open::<TestTypes, _>(shared, machine, config).unwrap();
-    let gate = Arc::new(tokio::sync::Semaphore::new(0));
-    let paced = Arc::clone(&gate);
+    let dyn_engine = Arc::clone(&engine) as Arc<dyn Engine>;
+    let (mut log, _state_machine, worker) =
+        open::<TestTypes, _>(dyn_engine, machine, config).unwrap();
+    let sync_gate = Arc::new(tokio::sync::Semaphore::new(0));
+    let worker_gate = Arc::clone(&sync_gate);
     tokio::spawn(worker.run_paced(move || {
-        let gate = Arc::clone(&paced);
+        let gate = Arc::clone(&worker_gate);
         async move { gate.acquire().await.unwrap().forget() }
     }));
     let mut reader = log.get_log_reader().await;
     let acknowledged = Arc::new(AtomicBool::new(false));
-    let seen = Arc::clone(&acknowledged);
-    let writing = tokio::spawn(async move {
+    let acknowledged_flag = Arc::clone(&acknowledged);
+    let write_task = tokio::spawn(async move {
         log.save_vote(&Vote::new(5, 1)).await.unwrap();
         log.blocking_append([entry(5, 0)]).await.unwrap();
-        seen.store(true, Ordering::SeqCst);
+        acknowledged_flag.store(true, Ordering::SeqCst);
         log
     });
-    settle().await;
-    let engine_after = engine.after_power_loss();
-    assert!(engine_after.get(Tree::Meta, b"vote").unwrap().is_none());
-    gate.add_permits(1);
-    settle().await;
-    let engine_after = engine.after_power_loss();
+    run_pending_tasks().await;
+    let recovered = engine.after_power_loss();
+    assert!(recovered.get(Tree::Meta, b"vote").unwrap().is_none());
+    sync_gate.add_permits(1);
+    run_pending_tasks().await;
+    let recovered = engine.after_power_loss();
     assert!(
-        engine_after.get(Tree::Meta, b"vote").unwrap().is_some(),
-        "vote, then entry"
+        recovered.get(Tree::Meta, b"vote").unwrap().is_some(),
+        "the first sync must persist the vote"
     );
     assert_eq!(
         reader.try_get_log_entries(..).await.unwrap(),
         [entry(5, 0)],
-        "read at once"
+        "an entry must be readable before it is synced"
     );
     assert!(!acknowledged.load(Ordering::SeqCst));
-    gate.add_permits(1);
-    let mut log = writing.await.unwrap();
+    sync_gate.add_permits(1);
+    let mut log = write_task.await.unwrap();
     assert!(engine.after_power_loss().last(Tree::Log).unwrap().is_some());
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(5, 1)));
 }
 
 #[tokio::test]
-async fn what_replication_reads_at_once_is_bounded() {
-    const LIMIT_BYTES: usize = 4 << 20;
+async fn replication_reads_are_bounded() {
+    const MAX_READ_BYTES: usize = 4 << 20;
     const ENTRY_BYTES: usize = 300_000;
-    // From the disk, from both, and from memory.
-    for cache_bytes in [0, 3 * LIMIT_BYTES, 64 << 20] {
+    // Cache sizes for which reads come from the engine, from both, and from the cache.
+    for cache_bytes in [0, 3 * MAX_READ_BYTES, 64 << 20] {
         let config = StoreConfig {
             cache_bytes,
             ..StoreConfig::default()
         };
         let engine = Arc::new(MemoryEngine::new());
-        let mut opened = common::open_configured(engine, config).unwrap();
+        let mut store = common::open_store_with_config(engine, config).unwrap();
         let mut sizes = [ENTRY_BYTES; 30];
-        sizes[29] = 2 * LIMIT_BYTES;
+        sizes[29] = 2 * MAX_READ_BYTES;
         let entries: Vec<_> = (0..30)
             .zip(sizes)
-            .map(|(index, size)| entry_with(1, index, vec![index as u8; size]))
+            .map(|(index, size)| entry_with_payload(1, index, vec![index as u8; size]))
             .collect();
-        opened.log.blocking_append(entries.clone()).await.unwrap();
+        store.log.blocking_append(entries.clone()).await.unwrap();
         for from in 0..30 {
-            let fit = LIMIT_BYTES / ENTRY_BYTES;
-            // The last one exceeds the limit by itself.
-            let end = (from + fit).min(29).max(from + 1);
-            let found = opened.log.limited_get_log_entries(from as u64, 30).await;
-            assert_eq!(found.unwrap(), entries[from..end], "from {from}");
+            let entries_per_read = MAX_READ_BYTES / ENTRY_BYTES;
+            // The last entry exceeds the limit on its own.
+            let end = (from + entries_per_read).min(29).max(from + 1);
+            let actual = store.log.limited_get_log_entries(from as u64, 30).await;
+            assert_eq!(actual.unwrap(), entries[from..end], "from {from}");
         }
-        opened.close();
+        store.close();
     }
 }
 
 #[tokio::test]
-async fn entries_of_eight_megabytes_and_old_ones_are_read_back() {
+async fn large_and_uncached_entries_are_read_back() {
     let directory = tempfile::tempdir().unwrap();
     let engine = Arc::new(SledEngine::open(directory.path()).unwrap());
     let config = StoreConfig {
         cache_bytes: 1 << 20,
         ..StoreConfig::default()
     };
-    let shared = Arc::clone(&engine) as Arc<dyn Engine>;
-    let mut opened = common::open_configured(shared, config).unwrap();
-    let large = |index: u64| entry_with(1, index, vec![index as u8; 8 << 20]);
+    let dyn_engine = Arc::clone(&engine) as Arc<dyn Engine>;
+    let mut store = common::open_store_with_config(dyn_engine, config).unwrap();
+    let large = |index: u64| entry_with_payload(1, index, vec![index as u8; 8 << 20]);
     let mut entries: Vec<_> = (0..4).map(large).collect();
     entries.extend((4..400).map(|index| entry(1, index)));
     for entry in &entries {
-        opened.log.blocking_append([entry.clone()]).await.unwrap();
+        store.log.blocking_append([entry.clone()]).await.unwrap();
     }
-    assert_eq!(opened.log.try_get_log_entries(..).await.unwrap(), entries);
+    assert_eq!(store.log.try_get_log_entries(..).await.unwrap(), entries);
     assert_eq!(
-        opened.log.try_get_log_entries(2..6).await.unwrap(),
+        store.log.try_get_log_entries(2..6).await.unwrap(),
         entries[2..6]
     );
-    let limited = opened.log.limited_get_log_entries(0, 400).await.unwrap();
+    let limited = store.log.limited_get_log_entries(0, 400).await.unwrap();
     assert_eq!(
         limited.len(),
         1,
-        "at least one, then no more than a few megabytes"
+        "an entry above the read limit must be returned alone"
     );
     assert!(
-        opened
+        store
             .log
             .limited_get_log_entries(4, 400)
             .await
@@ -153,19 +155,19 @@ async fn entries_of_eight_megabytes_and_old_ones_are_read_back() {
             > 10
     );
     assert_eq!(engine.blob_count().unwrap(), 0);
-    opened.close();
+    store.close();
 }
 
-/// sled writes what exceeds a quarter of a segment to files of its own, which
-/// it never syncs. Values of the store never get there, however they come.
+/// sled writes pages larger than a quarter of a segment to blob files, which it never syncs. No mix
+/// of entry sizes may cause that.
 #[tokio::test]
-async fn sled_never_writes_files_of_their_own_for_our_values() {
+async fn store_values_never_become_sled_blobs() {
     let directory = tempfile::tempdir().unwrap();
     let engine = Arc::new(SledEngine::open(directory.path()).unwrap());
-    let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-    opened.machine.write().unwrap().ballast = 4_000_000;
+    let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    store.machine.write().unwrap().snapshot_padding_bytes = 4_000_000;
     let mut random = common::Random(41);
-    let mut next = 0;
+    let mut next_index = 0;
     for round in 0..scale::rounds(12, 60) {
         let sizes = [
             8_190,
@@ -177,63 +179,63 @@ async fn sled_never_writes_files_of_their_own_for_our_values() {
             3_000_000,
             10,
         ];
-        let entries: Vec<_> = (next..next + 1 + random.below(20))
+        let entries: Vec<_> = (next_index..next_index + 1 + random.below(20))
             .map(|index| {
                 let size = sizes[random.below(sizes.len() as u64) as usize];
-                entry_with(1, index, vec![index as u8; size])
+                entry_with_payload(1, index, vec![index as u8; size])
             })
             .collect();
-        next += entries.len() as u64;
-        opened.log.blocking_append(entries.clone()).await.unwrap();
-        opened.states.apply(entries).await.unwrap();
+        next_index += entries.len() as u64;
+        store.log.blocking_append(entries.clone()).await.unwrap();
+        store.state_machine.apply(entries).await.unwrap();
         if round % 7 == 3 {
-            opened.log.truncate(log_id(1, next - 1)).await.unwrap();
-            next -= 1;
-            // Applied already, but the machine of this test does not mind.
+            store.log.truncate(log_id(1, next_index - 1)).await.unwrap();
+            next_index -= 1;
+            // The truncated entry was already applied, which the test machine tolerates.
         }
         if round % 10 == 9 {
-            append_more_and_purge(&mut opened, &mut next).await;
+            snapshot_and_purge(&mut store, &mut next_index).await;
         }
         assert_eq!(engine.blob_count().unwrap(), 0, "round {round}");
     }
-    opened.close();
+    store.close();
 }
 
-async fn append_more_and_purge(opened: &mut Opened, next: &mut u64) {
-    let entries = [entry(1, *next)];
-    opened.log.blocking_append(entries.clone()).await.unwrap();
-    opened.states.apply(entries).await.unwrap();
-    *next += 1;
-    snapshot(opened).await;
-    opened.log.purge(log_id(1, *next - 3)).await.unwrap();
+async fn snapshot_and_purge(store: &mut TestStore, next_index: &mut u64) {
+    let entries = [entry(1, *next_index)];
+    store.log.blocking_append(entries.clone()).await.unwrap();
+    store.state_machine.apply(entries).await.unwrap();
+    *next_index += 1;
+    build_snapshot(store).await;
+    store.log.purge(log_id(1, *next_index - 3)).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_purge_waits_for_the_snapshot_that_holds_what_it_removes() {
+async fn purge_waits_for_covering_snapshot() {
     let engine = Arc::new(MemoryEngine::new());
-    let mut leader = open_engine(Arc::new(MemoryEngine::new())).unwrap();
-    append(&mut leader, 0..50).await;
-    let sent = snapshot(&mut leader).await;
+    let mut leader = open_store(Arc::new(MemoryEngine::new())).unwrap();
+    append_and_apply(&mut leader, 0..50).await;
+    let leader_snapshot = build_snapshot(&mut leader).await;
 
-    let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-    append(&mut opened, 0..10).await;
-    // openraft purges before the snapshot that it installs is stored.
-    opened.log.purge(log_id(1, 49)).await.unwrap();
+    let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    append_and_apply(&mut store, 0..10).await;
+    // openraft purges before the snapshot it is installing has been stored.
+    store.log.purge(log_id(1, 49)).await.unwrap();
     assert_eq!(
-        opened.log.get_log_state().await.unwrap().last_log_id,
+        store.log.get_log_state().await.unwrap().last_log_id,
         Some(log_id(1, 49))
     );
-    let mut log = opened.log;
-    let appending = tokio::spawn(async move {
-        common::append(&mut log, 2, 50..51).await;
+    let mut log = store.log;
+    let append_task = tokio::spawn(async move {
+        common::vote_and_append(&mut log, 2, 50..51).await;
         log
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(
-        !appending.is_finished(),
-        "an entry beyond a gap is not acknowledged"
+        !append_task.is_finished(),
+        "an entry after a gap must not be acknowledged"
     );
-    let mut crashed = open_engine(Arc::new(engine.after_crash())).unwrap();
+    let mut crashed = open_store(Arc::new(engine.after_crash())).unwrap();
     let state = crashed.log.get_log_state().await.unwrap();
     assert_eq!(
         (state.last_purged_log_id, state.last_log_id),
@@ -241,13 +243,13 @@ async fn a_purge_waits_for_the_snapshot_that_holds_what_it_removes() {
     );
     crashed.close();
 
-    opened
-        .states
-        .install_snapshot(&sent.meta, sent.snapshot)
+    store
+        .state_machine
+        .install_snapshot(&leader_snapshot.meta, leader_snapshot.snapshot)
         .await
         .unwrap();
-    drop(appending.await.unwrap());
-    let mut crashed = open_engine(Arc::new(engine.after_power_loss())).unwrap();
+    drop(append_task.await.unwrap());
+    let mut crashed = open_store(Arc::new(engine.after_power_loss())).unwrap();
     let state = crashed.log.get_log_state().await.unwrap();
     assert_eq!(state.last_purged_log_id, Some(log_id(1, 49)));
     assert_eq!(state.last_log_id, Some(log_id(2, 50)));
@@ -259,209 +261,224 @@ async fn a_purge_waits_for_the_snapshot_that_holds_what_it_removes() {
     leader.close();
 }
 
-/// On a disk that is full there is nothing to write before there is room.
+/// On a full disk, no further write can arrive to trigger the sync that frees space.
 #[tokio::test]
-async fn a_purge_gives_its_room_back_though_nothing_is_written_after_it() {
+async fn purge_frees_disk_space_without_further_writes() {
     let directory = tempfile::tempdir().unwrap();
     let options = SegmentOptions {
-        first_bytes: 256 << 10,
-        largest_bytes: 256 << 10,
+        initial_segment_bytes: 256 << 10,
+        max_segment_bytes: 256 << 10,
     };
     let engine = SegmentEngine::open_with(directory.path(), options).unwrap();
-    let mut opened = open_engine(Arc::new(engine)).unwrap();
-    append(&mut opened, 0..100).await;
+    let mut store = open_store(Arc::new(engine)).unwrap();
+    append_and_apply(&mut store, 0..100).await;
     // The watermark file is not counted.
-    let files = || std::fs::read_dir(directory.path()).unwrap().count() - 1;
-    let before = files();
-    snapshot(&mut opened).await;
-    opened.log.purge(log_id(1, 98)).await.unwrap();
+    let file_count = || std::fs::read_dir(directory.path()).unwrap().count() - 1;
+    let before = file_count();
+    build_snapshot(&mut store).await;
+    store.log.purge(log_id(1, 98)).await.unwrap();
     let freed = async {
-        while files() * 2 > before {
+        while file_count() * 2 > before {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     let freed = tokio::time::timeout(Duration::from_secs(20), freed).await;
-    assert!(freed.is_ok(), "{} of {before} files", files());
-    opened.close();
+    assert!(freed.is_ok(), "{} of {before} files remain", file_count());
+    store.close();
 }
 
 #[tokio::test]
-async fn a_bad_snapshot_is_refused_and_the_state_untouched() {
+async fn invalid_snapshot_is_rejected_and_state_unchanged() {
     let engine = Arc::new(MemoryEngine::new());
-    let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-    append(&mut opened, 0..10).await;
-    let good = snapshot(&mut opened).await;
-    let before = opened.machine.read().unwrap().clone();
+    let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    append_and_apply(&mut store, 0..10).await;
+    let good = build_snapshot(&mut store).await;
+    let before = store.machine.read().unwrap().clone();
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(9, 900)),
         ..good.meta.clone()
     };
     let chunks = good.snapshot.chunks().unwrap();
-    let wrong_digest = SnapshotFile::received(chunks, good.snapshot.digest() ^ 1);
+    let wrong_digest = SnapshotFile::with_digest(chunks, good.snapshot.digest() ^ 1);
     let unreadable = SnapshotFile::from_chunks(vec![Bytes::from_static(b"not a chain")]);
     for bad in [wrong_digest, unreadable] {
-        let mut again = open_engine(Arc::new(engine.after_crash())).unwrap();
-        let error = again
-            .states
+        let mut reopened = open_store(Arc::new(engine.after_crash())).unwrap();
+        let error = reopened
+            .state_machine
             .install_snapshot(&meta, Box::new(bad))
             .await
             .unwrap_err();
         assert!(
             error
                 .to_string()
-                .contains("was refused, the state is untouched"),
+                .contains("was rejected and the state is unchanged"),
             "{error}"
         );
-        assert_eq!(*again.machine.read().unwrap(), before);
-        let current = again.states.get_current_snapshot().await.unwrap().unwrap();
+        assert_eq!(*reopened.machine.read().unwrap(), before);
+        let current = reopened
+            .state_machine
+            .get_current_snapshot()
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!(current.meta, good.meta);
-        again.close();
+        reopened.close();
     }
-    opened.close();
+    store.close();
 }
 
 #[tokio::test]
-async fn a_replaced_snapshot_stays_while_it_is_sent() {
+async fn replaced_snapshot_stays_readable_while_referenced() {
     let engine = Arc::new(MemoryEngine::new());
-    let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-    opened.machine.write().unwrap().ballast = 600_000;
-    append(&mut opened, 0..5).await;
-    let first = snapshot(&mut opened).await;
+    let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    store.machine.write().unwrap().snapshot_padding_bytes = 600_000;
+    append_and_apply(&mut store, 0..5).await;
+    let first = build_snapshot(&mut store).await;
     let chunks = first.snapshot.chunks().unwrap();
-    append(&mut opened, 5..8).await;
-    snapshot(&mut opened).await;
+    append_and_apply(&mut store, 5..8).await;
+    build_snapshot(&mut store).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert_eq!(first.snapshot.chunks().unwrap(), chunks);
     assert!(first.snapshot.verify().unwrap());
     drop(first);
-    append(&mut opened, 8..9).await;
-    let last = snapshot(&mut opened).await;
-    opened.close();
-    // The removal goes on in the background and is finished at the next start.
-    let crashed = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    append_and_apply(&mut store, 8..9).await;
+    let last = build_snapshot(&mut store).await;
+    store.close();
+    // Chunks are deleted in the background; reopening finishes the deletion.
+    let crashed = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
     let keys = engine
         .keys(Tree::Snapshot, &[], &[0xff; 20], usize::MAX)
         .unwrap();
     assert!(
         keys.iter().all(|key| key[7] == 3),
-        "only the last one's chunks"
+        "only the chunks of the third snapshot should remain"
     );
     assert!(keys.len() >= last.snapshot.chunk_count());
     crashed.close();
 }
 
 #[tokio::test]
-async fn the_meter_counts_the_log_since_the_snapshot() {
-    let mut opened = open_engine(Arc::new(MemoryEngine::new())).unwrap();
-    let meter = opened.log.meter();
-    append(&mut opened, 0..20).await;
+async fn meter_counts_log_since_snapshot() {
+    let mut store = open_store(Arc::new(MemoryEngine::new())).unwrap();
+    let meter = store.log.meter();
+    append_and_apply(&mut store, 0..20).await;
     assert_eq!(meter.log_entries_since_snapshot(), 20);
     assert!(meter.log_bytes_since_snapshot() > 600_000);
-    let mut builder = opened.states.get_snapshot_builder().await;
-    append(&mut opened, 20..23).await;
+    let mut builder = store.state_machine.get_snapshot_builder().await;
+    append_and_apply(&mut store, 20..23).await;
     builder.build_snapshot().await.unwrap();
     drop(builder);
     assert_eq!(
         meter.log_entries_since_snapshot(),
         3,
-        "those after the capture"
+        "only entries applied after the capture should count"
     );
     assert_eq!(meter.snapshot_bytes(), 16);
-    opened.close();
+    store.close();
 }
 
 #[tokio::test]
-async fn a_snapshot_installed_during_a_build_is_taken_off_the_meter_once() {
-    let mut leader = open_engine(Arc::new(MemoryEngine::new())).unwrap();
-    append(&mut leader, 0..50).await;
-    let sent = snapshot(&mut leader).await;
+async fn meter_handles_snapshot_install_during_build() {
+    let mut leader = open_store(Arc::new(MemoryEngine::new())).unwrap();
+    append_and_apply(&mut leader, 0..50).await;
+    let leader_snapshot = build_snapshot(&mut leader).await;
     leader.close();
-    let mut opened = open_engine(Arc::new(MemoryEngine::new())).unwrap();
-    let meter = opened.log.meter();
-    append(&mut opened, 0..20).await;
-    let mut builder = opened.states.get_snapshot_builder().await;
-    let installed = opened.states.install_snapshot(&sent.meta, sent.snapshot);
-    installed.await.unwrap();
-    opened.log.purge(log_id(1, 49)).await.unwrap();
-    append(&mut opened, 50..80).await;
+    let mut store = open_store(Arc::new(MemoryEngine::new())).unwrap();
+    let meter = store.log.meter();
+    append_and_apply(&mut store, 0..20).await;
+    let mut builder = store.state_machine.get_snapshot_builder().await;
+    let install = store
+        .state_machine
+        .install_snapshot(&leader_snapshot.meta, leader_snapshot.snapshot);
+    install.await.unwrap();
+    store.log.purge(log_id(1, 49)).await.unwrap();
+    append_and_apply(&mut store, 50..80).await;
     builder.build_snapshot().await.unwrap();
     drop(builder);
     assert_eq!(meter.log_entries_since_snapshot(), 30);
-    opened.close();
+    store.close();
 }
 
 #[tokio::test]
-async fn the_first_error_stops_everything_and_is_kept() {
+async fn first_error_fails_all_later_writes() {
     let engine = Arc::new(MemoryEngine::new());
-    let mut opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-    append(&mut opened, 0..3).await;
-    let health = opened.log.health();
+    let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    append_and_apply(&mut store, 0..3).await;
+    let health = store.log.health();
     assert_eq!(health.error(), None);
-    let first = StoreError::disk("fdatasync", "/data/db", "Input/output error");
-    engine.fail_with(first.clone());
-    opened.log.blocking_append([entry(1, 3)]).await.unwrap_err();
-    assert_eq!(health.failed().await, first);
+    let first_error = StoreError::disk("fdatasync", "/data/db", "Input/output error");
+    engine.fail_with(first_error.clone());
+    store.log.blocking_append([entry(1, 3)]).await.unwrap_err();
+    assert_eq!(health.failed().await, first_error);
     engine.fail_with(StoreError::disk("write", "/data/db", "another one"));
-    let error = opened
+    let error = store
         .log
         .save_vote(&Vote::new(9, 9))
         .await
         .unwrap_err()
         .to_string();
-    for part in ["fdatasync", "/data/db", "Input/output error"] {
-        assert!(error.contains(part), "{error}");
+    for fragment in ["fdatasync", "/data/db", "Input/output error"] {
+        assert!(error.contains(fragment), "{error}");
     }
     assert_eq!(
-        opened.log.read_vote().await.unwrap(),
+        store.log.read_vote().await.unwrap(),
         Some(Vote::new_committed(1, 1)),
-        "not what was not stored"
+        "a vote that was not stored must not be returned"
     );
-    assert_eq!(health.error(), Some(first));
-    opened.close();
+    assert_eq!(health.error(), Some(first_error));
+    store.close();
 }
 
 #[tokio::test]
-async fn an_entry_that_the_machine_cannot_read_stops_the_node() {
-    let mut opened = open_engine(Arc::new(MemoryEngine::new())).unwrap();
-    let poison = entry_with(1, 0, b"poison".to_vec());
-    let error = opened.states.apply([poison]).await.unwrap_err().to_string();
+async fn undecodable_entry_fails_the_store() {
+    let mut store = open_store(Arc::new(MemoryEngine::new())).unwrap();
+    let poison = entry_with_payload(1, 0, b"poison".to_vec());
+    let error = store
+        .state_machine
+        .apply([poison])
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(
-        error.contains("entry 0") && error.contains("can't be read"),
+        error.contains("entry 0") && error.contains("cannot be decoded"),
         "{error}"
     );
-    assert!(opened.log.health().error().is_some());
-    opened.close();
+    assert!(store.log.health().error().is_some());
+    store.close();
 }
 
-/// What is kept of the log is more than what lies after the newest entry.
+/// A machine can capture an older state, so that the log entries after it are retained.
 #[tokio::test]
-async fn a_snapshot_may_end_before_the_newest_entry() {
+async fn snapshot_may_end_before_newest_entry() {
     let engine = Arc::new(MemoryEngine::new());
     let open = || {
-        let opened = open_engine(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-        opened.machine.write().unwrap().stride = Some(10);
-        opened
+        let store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+        store.machine.write().unwrap().snapshot_interval = Some(10);
+        store
     };
-    let mut opened = open();
-    append(&mut opened, 0..25).await;
-    let expected = opened.machine.read().unwrap().clone();
+    let mut store = open();
+    append_and_apply(&mut store, 0..25).await;
+    let expected = store.machine.read().unwrap().clone();
     assert_eq!(
-        snapshot(&mut opened).await.meta.last_log_id,
+        build_snapshot(&mut store).await.meta.last_log_id,
         Some(log_id(1, 20))
     );
-    opened.log.purge(log_id(1, 20)).await.unwrap();
-    opened.close();
+    store.log.purge(log_id(1, 20)).await.unwrap();
+    store.close();
 
-    let mut opened = open();
-    let (applied, _) = opened.states.applied_state().await.unwrap();
+    let mut store = open();
+    let (applied, _) = store.state_machine.applied_state().await.unwrap();
     assert_eq!(applied, Some(log_id(1, 20)));
-    let rest = opened.log.try_get_log_entries(21..25).await.unwrap();
-    opened.states.apply(rest).await.unwrap();
-    assert_eq!(opened.machine.read().unwrap().chain, expected.chain);
-    append(&mut opened, 25..31).await;
+    let later_entries = store.log.try_get_log_entries(21..25).await.unwrap();
+    store.state_machine.apply(later_entries).await.unwrap();
     assert_eq!(
-        snapshot(&mut opened).await.meta.last_log_id,
+        store.machine.read().unwrap().chain_hash,
+        expected.chain_hash
+    );
+    append_and_apply(&mut store, 25..31).await;
+    assert_eq!(
+        build_snapshot(&mut store).await.meta.last_log_id,
         Some(log_id(1, 30))
     );
-    opened.close();
+    store.close();
 }

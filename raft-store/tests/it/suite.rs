@@ -1,4 +1,4 @@
-//! openraft's own test suite for stores.
+//! Runs openraft's storage conformance suite against the store on each engine.
 
 use std::sync::{Arc, RwLock};
 
@@ -7,62 +7,62 @@ use openraft::testing::{StoreBuilder, Suite};
 use quorate_raft_store::{Engine, MemoryEngine, Offload, StoreConfig, open};
 use tempfile::TempDir;
 
-use crate::common::{ChainMachine, TestLog, TestStates, TestTypes, open_disk};
+use crate::common::{HashChainMachine, TestLog, TestStateMachine, TestTypes, open_disk_engine};
 
-/// The engine in a directory of that name.
+/// Builds stores on the named on-disk engine: "sled" or "segments".
 struct OnDisk(&'static str);
 struct InMemory;
 
-fn build(engine: Arc<dyn Engine>, config: StoreConfig) -> (TestLog, TestStates) {
-    let machine = Arc::new(RwLock::new(ChainMachine::default()));
-    let paced = config.offload == Offload::Inline;
-    let (log, states, worker) = open::<TestTypes, _>(engine, machine, config).unwrap();
-    if paced {
+fn open_store(engine: Arc<dyn Engine>, config: StoreConfig) -> (TestLog, TestStateMachine) {
+    let machine = Arc::new(RwLock::new(HashChainMachine::default()));
+    let run_inline = config.offload == Offload::Inline;
+    let (log, state_machine, worker) = open::<TestTypes, _>(engine, machine, config).unwrap();
+    if run_inline {
         tokio::spawn(worker.run_paced(tokio::task::yield_now));
     } else {
         worker.run_on_thread().unwrap();
     }
-    (log, states)
+    (log, state_machine)
 }
 
-impl StoreBuilder<TestTypes, TestLog, TestStates, TempDir> for OnDisk {
-    async fn build(&self) -> Result<(TempDir, TestLog, TestStates), StorageError<u64>> {
+impl StoreBuilder<TestTypes, TestLog, TestStateMachine, TempDir> for OnDisk {
+    async fn build(&self) -> Result<(TempDir, TestLog, TestStateMachine), StorageError<u64>> {
         let directory = tempfile::tempdir().unwrap();
         // No cache, so that every read goes to the engine.
         let config = StoreConfig {
             cache_bytes: 0,
             ..StoreConfig::default()
         };
-        let engine = open_disk(&directory.path().join(self.0)).unwrap();
-        let (log, states) = build(engine, config);
-        Ok((directory, log, states))
+        let engine = open_disk_engine(&directory.path().join(self.0)).unwrap();
+        let (log, state_machine) = open_store(engine, config);
+        Ok((directory, log, state_machine))
     }
 }
 
-impl StoreBuilder<TestTypes, TestLog, TestStates> for InMemory {
-    async fn build(&self) -> Result<((), TestLog, TestStates), StorageError<u64>> {
+impl StoreBuilder<TestTypes, TestLog, TestStateMachine> for InMemory {
+    async fn build(&self) -> Result<((), TestLog, TestStateMachine), StorageError<u64>> {
         // No cache, so that every read goes to the engine.
         let config = StoreConfig {
             cache_bytes: 0,
             offload: Offload::Inline,
             ..StoreConfig::default()
         };
-        let (log, states) = build(Arc::new(MemoryEngine::new()), config);
-        Ok(((), log, states))
+        let (log, state_machine) = open_store(Arc::new(MemoryEngine::new()), config);
+        Ok(((), log, state_machine))
     }
 }
 
 #[test]
-fn openraft_accepts_the_store_on_sled() {
+fn openraft_suite_passes_on_sled() {
     Suite::test_all(OnDisk("sled")).unwrap();
 }
 
 #[test]
-fn openraft_accepts_the_store_on_segments() {
+fn openraft_suite_passes_on_segments() {
     Suite::test_all(OnDisk("segments")).unwrap();
 }
 
 #[test]
-fn openraft_accepts_the_store_in_memory() {
+fn openraft_suite_passes_in_memory() {
     Suite::test_all(InMemory).unwrap();
 }

@@ -1,14 +1,17 @@
-//! What clients did and saw, what failed meanwhile, and what nodes said of themselves: an entry
-//! each, in the order of one clock.
+//! The history of a harness run: client operations, injected faults and node observations.
+//!
+//! A history is stored as one JSON [`Entry`] per line, ordered by a single monotonic clock. As in
+//! Jepsen, an operation is an `Invoke` event that is later completed by `Ok`, `Fail` or `Info`.
 
 use std::io::{self, BufRead};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Microseconds since the run began, by one monotonic clock.
+/// Microseconds since the start of the run, measured by one monotonic clock.
 pub type Micros = u64;
 
+/// An event and the time at which it was recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub at: Micros,
@@ -18,78 +21,50 @@ pub struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
-    /// What the clocks showed at the beginning, for those who read the logs of nodes.
-    Began {
-        unix_ms: u64,
-    },
-    Invoke {
-        operation: u64,
-        action: Action,
-    },
-    /// It has happened.
-    Ok {
-        operation: u64,
-        answer: Response,
-    },
-    /// It has not happened, and will not.
-    Fail {
-        operation: u64,
-        why: String,
-    },
-    /// It may have happened, or may yet.
-    Info {
-        operation: u64,
-        why: String,
-    },
-    /// The client has sent a message again that was not acknowledged, on another connection.
-    Again {
-        operation: u64,
-        connection: u32,
-    },
-    Received(Receipt),
-    /// A connection has ended, and not by its client.
-    Ended {
-        connection: u32,
-        why: String,
-    },
-    /// The process of a node runs.
-    Up {
-        node: String,
-        pid: u32,
-    },
-    Down {
-        node: String,
-    },
-    /// A process has ended, and nobody made it.
-    Crashed {
-        node: String,
-        how: String,
-    },
-    Fault {
-        fault: u32,
-        stage: Stage,
-    },
-    /// The replicated state that a node had at a revision.
+    /// Wall-clock time at the start of the run, for correlating the history with node logs.
+    Started { unix_ms: u64 },
+    /// A client started an operation. Later events refer to it by the `operation` ID.
+    Invoke { operation: u64, action: Action },
+    /// The operation took effect.
+    Ok { operation: u64, response: Response },
+    /// The operation was rejected.
+    Fail { operation: u64, reason: String },
+    /// The outcome is unknown: the operation may have taken effect, or may still do so.
+    Info { operation: u64, reason: String },
+    /// The client resent an unacknowledged PUBLISH on a new connection.
+    Retransmitted { operation: u64, connection: u32 },
+    /// A client received a PUBLISH.
+    Received(ReceivedMessage),
+    /// The node or the network closed a connection.
+    ConnectionLost { connection: u32, reason: String },
+    /// A node's process started.
+    Up { node: String, pid: u32 },
+    /// A node's process exited as expected, for example because the harness stopped it.
+    Down { node: String },
+    /// A node's process exited unexpectedly.
+    Crashed { node: String, cause: String },
+    /// An injected fault reached a new stage.
+    Fault { fault_id: u32, stage: FaultStage },
+    /// The digest of a node's replicated state at a revision.
     View {
         node: String,
         revision: u64,
         digest: String,
     },
-    /// Who led, as the nodes said.
-    Leader {
-        node: Option<String>,
-        term: u64,
-    },
+    /// The Raft leader that the nodes reported, if any.
+    Leader { node: Option<String>, term: u64 },
+    /// The run entered a new phase.
     Phase(Phase),
-    /// An operator has said what is to be done with the cluster, while nothing else failed.
-    Command {
-        what: String,
-        refusal: Option<String>,
+    /// An admin command that ran while no other fault was active. `error` is set if it failed.
+    AdminCommand {
+        description: String,
+        error: Option<String>,
     },
-    /// All that a node knows of routes and clients, when all was quiet.
-    Census(Census),
+    /// The routes and clients that a node listed once the cluster was idle.
+    StateDump(StateDump),
 }
 
+/// An operation that a client performs. Connection IDs are unique within a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
@@ -97,8 +72,8 @@ pub enum Action {
         connection: u32,
         client: String,
         node: String,
-        /// The session is to outlive the connection.
-        is_lasting: bool,
+        /// Whether the client asks for a session that outlives the connection.
+        is_persistent: bool,
         will: Option<Message>,
     },
     Subscribe {
@@ -114,30 +89,31 @@ pub enum Action {
         connection: u32,
         message: Message,
     },
-    /// What is retained there, for one who subscribes.
-    Read {
+    /// Subscribes to `topic` in order to read its retained message.
+    ReadRetained {
         connection: u32,
         topic: String,
     },
-    /// With a goodbye.
-    Part {
+    /// Closes the connection after sending DISCONNECT.
+    Disconnect {
         connection: u32,
     },
-    /// Without one.
-    Break {
+    /// Closes the connection without sending DISCONNECT.
+    Abort {
         connection: u32,
     },
 }
 
+/// The result of a successful operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Response {
     Done,
-    Entered { session_present: bool },
-    Retained { message: String },
+    Connected { session_present: bool },
+    Retained { message_id: String },
 }
 
-/// No two of them have the same id, whatever restarts.
+/// A published message or a will. Its `id` is unique within the run, even across restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     pub id: String,
@@ -146,105 +122,110 @@ pub struct Message {
     pub retain: bool,
 }
 
+/// A PUBLISH as a subscriber received it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receipt {
+pub struct ReceivedMessage {
     pub connection: u32,
-    /// What the payload says it is. One that was damaged is no message that anybody sent.
+    /// The message ID read from the payload. A corrupt payload yields an ID that was never sent.
     pub id: String,
     pub topic: String,
     pub qos: u8,
     pub retain: bool,
+    /// The DUP flag.
     pub duplicate: bool,
 }
 
+/// The lifecycle of an injected fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Stage {
-    Begins {
-        what: String,
-        /// Those that it strikes. The others are to go on as if nothing had happened.
+pub enum FaultStage {
+    Injected {
+        description: String,
+        /// The affected nodes. All other nodes are expected to keep serving normally.
         nodes: Vec<String>,
-        harm: FaultEffect,
+        effect: FaultEffect,
     },
-    /// It was seen to do what it is meant to do.
-    Bites {
+    /// The fault was observed to have its intended effect.
+    Confirmed {
         evidence: String,
     },
-    Ends,
+    Healed,
 }
 
-/// What a fault may excuse.
+/// How a fault affects its nodes, which determines the anomalies that checkers tolerate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultEffect {
-    /// The process is gone, and what it had in its memory.
-    Death,
-    /// The node does not hear of others, or they of it.
-    Silence,
-    /// All goes on, if more slowly.
+    /// The process exits and loses its in-memory state.
+    Crash,
+    /// The node cannot communicate with other nodes, in one or both directions.
+    Unreachable,
+    /// The node keeps working, but more slowly.
     Delay,
-    /// Nothing may come of it.
+    /// The fault must have no visible effect.
     None,
 }
 
+/// The phases of a run, in chronological order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// The cluster is whole, and clients begin.
+    /// The cluster has formed and clients start the workload.
     Load,
-    /// No fault is left.
+    /// All faults have been removed.
     Healed,
-    /// All nodes serve, know the same, and clients are connected.
-    Settled,
-    /// Each client publishes once more to all its topics.
-    LastWords,
-    /// Nothing more is to come.
-    Over,
-    /// The run was given up before its end. What comes after that says nothing.
-    Stopped,
+    /// All nodes are serving at the same revision, and all clients are connected.
+    Converged,
+    /// Each client publishes one more message to each of its topics.
+    FinalPublish,
+    /// The run completed; no further deliveries are expected.
+    Finished,
+    /// The run was aborted early. Checkers ignore all later entries.
+    Aborted,
 }
 
+/// The route and client tables of the whole cluster, as listed by one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Census {
+pub struct StateDump {
     pub node: String,
-    /// Filters, and the nodes that want them.
+    /// Each topic filter with the nodes that have subscribers for it.
     pub routes: Vec<(String, Vec<String>)>,
-    /// Client ids, and the nodes that have them.
+    /// Each client ID with the node that owns it.
     pub clients: Vec<(String, String)>,
 }
 
 #[derive(Debug, Error)]
 pub enum HistoryError {
-    #[error("the history can't be read: {0}")]
+    #[error("cannot read the history: {0}")]
     Io(#[from] io::Error),
-    #[error("line {line} of the history is no entry: {error}")]
-    Entry {
+    #[error("line {line} of the history is not a valid entry: {error}")]
+    InvalidEntry {
         line: usize,
         error: serde_json::Error,
     },
-    #[error("line {line} of the history is from another time than the lines around it")]
-    Time { line: usize },
+    #[error("line {line} of the history has an out-of-order or implausibly large timestamp")]
+    InvalidTimestamp { line: usize },
 }
 
-/// A year. No run is that long.
-const LONGEST: Micros = 365 * 24 * 3_600 * 1_000_000;
+/// One year. Larger timestamps indicate a corrupt history.
+const MAX_TIMESTAMP: Micros = 365 * 24 * 3_600 * 1_000_000;
 
-/// A last line that was cut off by a crash is passed over.
-pub fn read(mut lines: impl BufRead) -> Result<Vec<Entry>, HistoryError> {
+/// Parses a history. A final line that was truncated by a crash is ignored.
+pub fn read(mut reader: impl BufRead) -> Result<Vec<Entry>, HistoryError> {
     let mut entries = Vec::new();
     let mut line = Vec::new();
-    while lines.read_until(b'\n', &mut line)? > 0 {
-        let last = entries.last().map_or(0, |entry: &Entry| entry.at);
+    while reader.read_until(b'\n', &mut line)? > 0 {
+        let previous_at = entries.last().map_or(0, |entry: &Entry| entry.at);
         match serde_json::from_slice::<Entry>(&line) {
-            Ok(entry) if entry.at < last || entry.at > LONGEST => {
+            Ok(entry) if entry.at < previous_at || entry.at > MAX_TIMESTAMP => {
                 let line = entries.len() + 1;
-                return Err(HistoryError::Time { line });
+                return Err(HistoryError::InvalidTimestamp { line });
             }
             Ok(entry) => entries.push(entry),
             Err(_) if line.last() != Some(&b'\n') => break,
             Err(error) => {
                 let line = entries.len() + 1;
-                return Err(HistoryError::Entry { line, error });
+                return Err(HistoryError::InvalidEntry { line, error });
             }
         }
         line.clear();
@@ -257,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_lines_and_half_a_line_at_the_end_is_no_error() {
+    fn read_ignores_truncated_last_line_but_rejects_invalid_entries() {
         let entry = Entry {
             at: 7,
             event: Event::Down {
@@ -266,15 +247,15 @@ mod tests {
         };
         let line = serde_json::to_string(&entry).unwrap();
         assert_eq!(line, r#"{"at":7,"event":{"down":{"node":"core1"}}}"#);
-        let whole = format!("{line}\n{line}\n");
-        assert_eq!(read(whole.as_bytes()).unwrap(), [entry.clone(), entry]);
-        let cut = format!("{line}\n{}", &line[..20]);
-        assert_eq!(read(cut.as_bytes()).unwrap().len(), 1);
-        let broken = format!("{}\n{line}\n", &line[..20]);
-        let refused = read(broken.as_bytes()).unwrap_err().to_string();
-        assert!(refused.starts_with("line 1 of the history"), "{refused}");
-        let earlier = whole + &line.replace('7', "6") + "\n";
-        let refused = read(earlier.as_bytes()).unwrap_err().to_string();
-        assert!(refused.starts_with("line 3 of the history"), "{refused}");
+        let complete = format!("{line}\n{line}\n");
+        assert_eq!(read(complete.as_bytes()).unwrap(), [entry.clone(), entry]);
+        let truncated = format!("{line}\n{}", &line[..20]);
+        assert_eq!(read(truncated.as_bytes()).unwrap().len(), 1);
+        let corrupt = format!("{}\n{line}\n", &line[..20]);
+        let error = read(corrupt.as_bytes()).unwrap_err().to_string();
+        assert!(error.starts_with("line 1 of the history"), "{error}");
+        let out_of_order = complete + &line.replace('7', "6") + "\n";
+        let error = read(out_of_order.as_bytes()).unwrap_err().to_string();
+        assert!(error.starts_with("line 3 of the history"), "{error}");
     }
 }

@@ -1,18 +1,20 @@
-//! Decides from what was seen of a cluster whether it kept its promises.
+//! Checks a recorded history of a cluster run against the properties that Quorate guarantees.
 //!
-//! ```text
-//! history: lines of JSON ─> story: connections, sessions, messages, nodes, faults
-//!                              └─> promises, a file each ─> violations, in plain words
-//! ```
+//! - [`history`]: the events of a run, stored as JSON lines.
+//! - `indexed`: the same events grouped into connections, sessions, messages and faults.
+//! - `properties`: one checker per property; each reports human-readable violations.
+//! - [`linearizable`]: general-purpose linearizability checkers.
+//! - [`rng`]: the seeded random number generator from which test plans are generated.
 //!
-//! The harness in `jepsen/` judges its runs with it. The simulator, which sees the cluster from
-//! within, uses the [`linearizable`] part. Pure: the same history gets the same verdict.
+//! The fault-injection harness in `jepsen/` checks its runs with this crate. The simulator inspects
+//! the cluster directly and needs only [`linearizable`] and [`rng`]. The crate is pure: the same
+//! history always produces the same verdict.
 
 pub mod history;
+pub mod indexed;
 pub mod linearizable;
-pub mod promises;
+pub mod properties;
 pub mod rng;
 #[cfg(test)]
 mod script;
-pub mod story;
 mod topics;

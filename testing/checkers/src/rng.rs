@@ -1,11 +1,11 @@
-//! The simulator's own random generator.
+//! Deterministic random number generator for the simulator and the fault-injection harness.
 //!
-//! Plans and seeds that are kept must mean the same story for years, so the
-//! generator is spelled out here (splitmix64 seeding, xoshiro256** output) and
-//! does not change with a library's version.
+//! Saved seeds and test plans must reproduce the same run indefinitely, so the algorithm
+//! (xoshiro256** seeded by splitmix64) is implemented here instead of depending on a library
+//! version.
 
-/// A seeded generator. [`fork`](Rng::fork) gives independent streams, so that
-/// one more draw in one part does not shift the draws of all others.
+/// A seeded generator. [`fork`](Rng::fork) creates independent streams, so that an extra draw in
+/// one component does not change the numbers that other components see.
 #[derive(Debug, Clone)]
 pub struct Rng {
     state: [u64; 4],
@@ -24,7 +24,7 @@ impl Rng {
         }
     }
 
-    /// An independent stream named by `seed` and a list of labels.
+    /// Creates an independent stream identified by `seed` and a list of labels.
     pub fn derive(seed: u64, labels: &[u64]) -> Self {
         let mut mixer = seed;
         for label in labels {
@@ -33,11 +33,12 @@ impl Rng {
         Self::new(splitmix(&mut mixer))
     }
 
+    /// Creates an independent stream seeded from this one.
     pub fn fork(&mut self) -> Self {
-        Self::new(self.draw())
+        Self::new(self.next_u64())
     }
 
-    pub fn draw(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         let [s0, s1, s2, s3] = self.state;
         let output = s1.wrapping_mul(5).rotate_left(7).wrapping_mul(9);
         let shifted = s1 << 17;
@@ -46,31 +47,34 @@ impl Rng {
         output
     }
 
-    /// A number in `0..bound`. The bias of the multiplication is below 2^-32
-    /// for the bounds used here.
+    /// Returns a number in `0..bound`. The bias of the multiplication is below 2^-32 for the bounds
+    /// used here.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "an empty range has no member");
-        let wide = u128::from(self.draw()) * u128::from(bound);
-        (wide >> 64) as u64
+        assert!(bound > 0, "bound must be positive");
+        let product = u128::from(self.next_u64()) * u128::from(bound);
+        (product >> 64) as u64
     }
 
-    /// A number in `low..=high`.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         assert!(low <= high, "range {low}..={high} is empty");
         low + self.below(high - low + 1)
     }
 
+    /// Returns `true` with a probability of `chance` in 100.
     pub fn percent(&mut self, chance: u64) -> bool {
         self.below(100) < chance
     }
 
+    /// Returns `true` with a probability of `chance` in 1,000.
     pub fn permille(&mut self, chance: u64) -> bool {
         self.below(1000) < chance
     }
 
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        let index = self.below(from.len() as u64) as usize;
-        &from[index]
+    /// Returns a random element of `items`, which must not be empty.
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        let index = self.below(items.len() as u64) as usize;
+        &items[index]
     }
 
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
@@ -94,28 +98,34 @@ mod tests {
     use super::Rng;
 
     #[test]
-    fn equal_seeds_give_equal_streams_and_labels_differ() {
-        let draw = |mut rng: Rng| (0..8).map(|_| rng.draw()).collect::<Vec<_>>();
-        assert_eq!(draw(Rng::new(7)), draw(Rng::new(7)));
-        assert_ne!(draw(Rng::derive(7, &[1])), draw(Rng::derive(7, &[2])));
-        assert_ne!(draw(Rng::derive(7, &[1, 2])), draw(Rng::derive(7, &[2, 1])));
+    fn streams_depend_only_on_seed_and_labels() {
+        let first_outputs = |mut rng: Rng| (0..8).map(|_| rng.next_u64()).collect::<Vec<_>>();
+        assert_eq!(first_outputs(Rng::new(7)), first_outputs(Rng::new(7)));
+        assert_ne!(
+            first_outputs(Rng::derive(7, &[1])),
+            first_outputs(Rng::derive(7, &[2]))
+        );
+        assert_ne!(
+            first_outputs(Rng::derive(7, &[1, 2])),
+            first_outputs(Rng::derive(7, &[2, 1]))
+        );
     }
 
     #[test]
-    fn the_stream_is_frozen() {
-        // A changed stream would silently give every kept plan another story.
+    fn output_is_stable() {
+        // Changing the output would silently change the run that each saved plan reproduces.
         let mut rng = Rng::new(1);
         assert_eq!(
-            [rng.draw(), rng.draw()],
+            [rng.next_u64(), rng.next_u64()],
             [0xb3f2_af6d_0fc7_10c5, 0x853b_5596_4736_4cea]
         );
     }
 
     #[test]
-    fn ranges_hold_their_bounds() {
+    fn between_covers_exactly_the_inclusive_range() {
         let mut rng = Rng::new(3);
-        let drawn: Vec<u64> = (0..1000).map(|_| rng.between(3, 5)).collect();
-        assert!(drawn.iter().all(|value| (3..=5).contains(value)));
-        assert!([3, 4, 5].iter().all(|value| drawn.contains(value)));
+        let samples: Vec<u64> = (0..1000).map(|_| rng.between(3, 5)).collect();
+        assert!(samples.iter().all(|value| (3..=5).contains(value)));
+        assert!([3, 4, 5].iter().all(|value| samples.contains(value)));
     }
 }

@@ -1,18 +1,22 @@
-//! Short histories for tests. Each step takes a millisecond.
+//! A builder that scripts short histories for the checkers' unit tests.
+//!
+//! Each event advances the clock by one millisecond. Operations succeed immediately unless their
+//! method says otherwise.
 
 #![allow(clippy::unwrap_used)]
 
 use crate::history::{
-    Action, Census, Entry, Event, FaultEffect, Message, Micros, Phase, Receipt, Response, Stage,
+    Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, ReceivedMessage,
+    Response, StateDump,
 };
-use crate::story::IndexedHistory;
+use crate::indexed::IndexedHistory;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Script {
     entries: Vec<Entry>,
     now: Micros,
-    operations: u64,
-    faults: u32,
+    last_operation: u64,
+    last_fault: u32,
 }
 
 impl Script {
@@ -20,11 +24,11 @@ impl Script {
         Self::default()
     }
 
-    pub(crate) fn story(&self) -> IndexedHistory {
-        IndexedHistory::of(&self.entries)
+    pub(crate) fn to_history(&self) -> IndexedHistory {
+        IndexedHistory::from_entries(&self.entries)
     }
 
-    fn add(mut self, event: Event) -> Self {
+    fn record(mut self, event: Event) -> Self {
         self.now += 1_000;
         self.entries.push(Entry {
             at: self.now,
@@ -33,55 +37,60 @@ impl Script {
         self
     }
 
-    fn ask(mut self, action: Action) -> Self {
-        self.operations += 1;
-        let operation = self.operations;
-        self.add(Event::Invoke { operation, action })
+    fn invoke(mut self, action: Action) -> Self {
+        self.last_operation += 1;
+        let operation = self.last_operation;
+        self.record(Event::Invoke { operation, action })
     }
 
-    fn answer(self, answer: Response) -> Self {
-        let operation = self.operations;
-        self.add(Event::Ok { operation, answer })
+    /// Records the success of the most recently invoked operation.
+    fn complete(self, response: Response) -> Self {
+        let operation = self.last_operation;
+        self.record(Event::Ok {
+            operation,
+            response,
+        })
     }
 
-    pub(crate) fn wait(mut self, time: Micros) -> Self {
-        self.now += time;
+    pub(crate) fn wait(mut self, duration: Micros) -> Self {
+        self.now += duration;
         self
     }
 
-    fn connect(
+    fn connect_with(
         self,
         connection: u32,
         client: &str,
         node: &str,
-        (is_lasting, session_present): (bool, bool),
+        (is_persistent, session_present): (bool, bool),
         will: Option<Message>,
     ) -> Self {
-        let script = self.ask(Action::Connect {
+        let script = self.invoke(Action::Connect {
             connection,
             client: client.to_owned(),
             node: node.to_owned(),
-            is_lasting,
+            is_persistent,
             will,
         });
-        script.answer(Response::Entered { session_present })
+        script.complete(Response::Connected { session_present })
     }
 
-    pub(crate) fn enter(self, connection: u32, client: &str, node: &str) -> Self {
-        self.connect(connection, client, node, (false, false), None)
+    /// Connects with a session that ends with the connection.
+    pub(crate) fn connect(self, connection: u32, client: &str, node: &str) -> Self {
+        self.connect_with(connection, client, node, (false, false), None)
     }
 
-    /// Its former session goes on.
+    /// Connects with a persistent session; the CONNACK has Session Present set.
     pub(crate) fn resume(self, connection: u32, client: &str, node: &str) -> Self {
-        self.connect(connection, client, node, (true, true), None)
+        self.connect_with(connection, client, node, (true, true), None)
     }
 
-    /// It is told that there is none.
-    pub(crate) fn begin_anew(self, connection: u32, client: &str, node: &str) -> Self {
-        self.connect(connection, client, node, (true, false), None)
+    /// Connects with a persistent session; the CONNACK has Session Present cleared.
+    pub(crate) fn connect_persistent(self, connection: u32, client: &str, node: &str) -> Self {
+        self.connect_with(connection, client, node, (true, false), None)
     }
 
-    pub(crate) fn enter_with_will(
+    pub(crate) fn connect_with_will(
         self,
         connection: u32,
         client: &str,
@@ -90,133 +99,140 @@ impl Script {
         topic: &str,
     ) -> Self {
         let will = message(id, topic, 1, false);
-        self.connect(connection, client, node, (false, false), Some(will))
+        self.connect_with(connection, client, node, (false, false), Some(will))
     }
 
     pub(crate) fn subscribe(self, connection: u32, filter: &str, qos: u8) -> Self {
         let filter = filter.to_owned();
-        let script = self.ask(Action::Subscribe {
+        let script = self.invoke(Action::Subscribe {
             connection,
             filter,
             qos,
         });
-        script.answer(Response::Done)
+        script.complete(Response::Done)
     }
 
-    /// There is no SUBACK.
-    pub(crate) fn ask_for(self, connection: u32, filter: &str) -> Self {
+    /// Sends a SUBSCRIBE that gets no SUBACK.
+    pub(crate) fn subscribe_unanswered(self, connection: u32, filter: &str) -> Self {
         let filter = filter.to_owned();
-        self.ask(Action::Subscribe {
+        self.invoke(Action::Subscribe {
             connection,
             filter,
             qos: 1,
         })
     }
 
-    /// There is no CONNACK.
-    pub(crate) fn knock(self, connection: u32, client: &str, node: &str) -> Self {
-        self.ask(Action::Connect {
+    /// Sends a CONNECT that gets no CONNACK.
+    pub(crate) fn connect_unanswered(self, connection: u32, client: &str, node: &str) -> Self {
+        self.invoke(Action::Connect {
             connection,
             client: client.to_owned(),
             node: node.to_owned(),
-            is_lasting: false,
+            is_persistent: false,
             will: None,
         })
     }
 
-    /// The SUBACK comes last.
+    /// Sends SUBSCRIBE and UNSUBSCRIBE; the SUBACK arrives after both.
     pub(crate) fn subscribe_and_unsubscribe(self, connection: u32, filter: &str) -> Self {
         let filter = filter.to_owned();
-        let script = self.ask(Action::Subscribe {
+        let script = self.invoke(Action::Subscribe {
             connection,
             filter: filter.clone(),
             qos: 1,
         });
-        let operation = script.operations;
-        let script = script.ask(Action::Unsubscribe { connection, filter });
-        script.add(Event::Ok {
+        let operation = script.last_operation;
+        let script = script.invoke(Action::Unsubscribe { connection, filter });
+        script.record(Event::Ok {
             operation,
-            answer: Response::Done,
+            response: Response::Done,
         })
     }
 
     pub(crate) fn unsubscribe(self, connection: u32, filter: &str) -> Self {
         let filter = filter.to_owned();
-        let script = self.ask(Action::Unsubscribe { connection, filter });
-        script.answer(Response::Done)
+        let script = self.invoke(Action::Unsubscribe { connection, filter });
+        script.complete(Response::Done)
     }
 
+    /// Sends a PUBLISH, which stays pending until `acknowledge` or `reject` is called.
     pub(crate) fn publish(self, connection: u32, id: &str, topic: &str, qos: u8) -> Self {
         let message = message(id, topic, qos, false);
-        self.ask(Action::Publish {
+        self.invoke(Action::Publish {
             connection,
             message,
         })
     }
 
-    pub(crate) fn retain(self, connection: u32, id: &str, topic: &str) -> Self {
+    /// Like `publish`, with QoS 1 and the RETAIN flag.
+    pub(crate) fn publish_retained(self, connection: u32, id: &str, topic: &str) -> Self {
         let message = message(id, topic, 1, true);
-        self.ask(Action::Publish {
+        self.invoke(Action::Publish {
             connection,
             message,
         })
     }
 
-    fn sending(&self, id: &str) -> u64 {
-        let sent = self.entries.iter().find_map(|entry| match &entry.event {
+    /// Returns the ID of the operation that published the message `id`.
+    fn publish_operation(&self, id: &str) -> u64 {
+        let operation = self.entries.iter().find_map(|entry| match &entry.event {
             Event::Invoke {
                 operation,
                 action: Action::Publish { message, .. },
             } if message.id == id => Some(*operation),
             _ => None,
         });
-        sent.unwrap()
+        operation.unwrap()
     }
 
     pub(crate) fn acknowledge(self, id: &str) -> Self {
-        let operation = self.sending(id);
-        self.add(Event::Ok {
+        let operation = self.publish_operation(id);
+        self.record(Event::Ok {
             operation,
-            answer: Response::Done,
+            response: Response::Done,
         })
     }
 
-    pub(crate) fn refuse(self, id: &str) -> Self {
-        let operation = self.sending(id);
-        let why = "full".to_owned();
-        self.add(Event::Fail { operation, why })
+    pub(crate) fn reject(self, id: &str) -> Self {
+        let operation = self.publish_operation(id);
+        let reason = "full".to_owned();
+        self.record(Event::Fail { operation, reason })
     }
 
-    pub(crate) fn publish_again(self, connection: u32, id: &str) -> Self {
-        let operation = self.sending(id);
-        self.add(Event::Again {
+    pub(crate) fn retransmit(self, connection: u32, id: &str) -> Self {
+        let operation = self.publish_operation(id);
+        self.record(Event::Retransmitted {
             operation,
             connection,
         })
     }
 
+    /// Reads the retained message of `topic` and gets the message `id`.
     pub(crate) fn read(self, connection: u32, topic: &str, id: &str) -> Self {
         let topic = topic.to_owned();
-        let message = id.to_owned();
-        let script = self.ask(Action::Read { connection, topic });
-        script.answer(Response::Retained { message })
+        let message_id = id.to_owned();
+        let script = self.invoke(Action::ReadRetained { connection, topic });
+        script.complete(Response::Retained { message_id })
     }
 
+    /// Reads the retained message of `topic` and gets none.
     pub(crate) fn read_nothing(self, connection: u32, topic: &str) -> Self {
         let topic = topic.to_owned();
-        self.ask(Action::Read { connection, topic })
+        self.invoke(Action::ReadRetained { connection, topic })
     }
 
     pub(crate) fn receive(self, connection: u32, id: &str) -> Self {
-        self.take(connection, id, false)
+        self.record_received(connection, id, false)
     }
 
-    pub(crate) fn receive_again(self, connection: u32, id: &str) -> Self {
-        self.take(connection, id, true)
+    /// Receives the message `id` with the DUP flag set.
+    pub(crate) fn receive_duplicate(self, connection: u32, id: &str) -> Self {
+        self.record_received(connection, id, true)
     }
 
-    fn take(self, connection: u32, id: &str, duplicate: bool) -> Self {
-        let sent = self.entries.iter().find_map(|entry| match &entry.event {
+    /// Copies topic and QoS from the published message or will; an unknown `id` gets defaults.
+    fn record_received(self, connection: u32, id: &str, duplicate: bool) -> Self {
+        let published = self.entries.iter().find_map(|entry| match &entry.event {
             Event::Invoke {
                 action:
                     Action::Publish { message, .. }
@@ -228,87 +244,103 @@ impl Script {
             } if message.id == id => Some(message.clone()),
             _ => None,
         });
-        let sent = sent.unwrap_or_else(|| message(id, "t", 1, false));
-        self.add(Event::Received(Receipt {
+        let published = published.unwrap_or_else(|| message(id, "t", 1, false));
+        self.record(Event::Received(ReceivedMessage {
             connection,
-            id: sent.id,
-            topic: sent.topic,
-            qos: sent.qos,
+            id: published.id,
+            topic: published.topic,
+            qos: published.qos,
             retain: false,
             duplicate,
         }))
     }
 
-    pub(crate) fn part(self, connection: u32) -> Self {
-        self.ask(Action::Part { connection })
+    pub(crate) fn disconnect(self, connection: u32) -> Self {
+        self.invoke(Action::Disconnect { connection })
     }
 
-    pub(crate) fn break_off(self, connection: u32) -> Self {
-        self.ask(Action::Break { connection })
+    /// The client closes the connection without sending DISCONNECT.
+    pub(crate) fn abort(self, connection: u32) -> Self {
+        self.invoke(Action::Abort { connection })
     }
 
-    pub(crate) fn end(self, connection: u32) -> Self {
-        let why = "closed".to_owned();
-        self.add(Event::Ended { connection, why })
+    /// The node or the network closes the connection.
+    pub(crate) fn lose_connection(self, connection: u32) -> Self {
+        let reason = "closed".to_owned();
+        self.record(Event::ConnectionLost { connection, reason })
     }
 
-    pub(crate) fn fault(mut self, what: &str, nodes: &[&str], harm: FaultEffect) -> Self {
-        self.faults += 1;
-        let stage = Stage::Begins {
-            what: what.to_owned(),
-            nodes: nodes.iter().map(|it| (*it).to_owned()).collect(),
-            harm,
+    pub(crate) fn inject_fault(
+        mut self,
+        description: &str,
+        nodes: &[&str],
+        effect: FaultEffect,
+    ) -> Self {
+        self.last_fault += 1;
+        let stage = FaultStage::Injected {
+            description: description.to_owned(),
+            nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
+            effect,
         };
-        let fault = self.faults;
-        self.add(Event::Fault { fault, stage })
+        let fault_id = self.last_fault;
+        self.record(Event::Fault { fault_id, stage })
     }
 
+    /// Heals the most recently injected fault.
     pub(crate) fn heal(self) -> Self {
-        let fault = self.faults;
-        let stage = Stage::Ends;
-        self.add(Event::Fault { fault, stage })
+        let fault_id = self.last_fault;
+        let stage = FaultStage::Healed;
+        self.record(Event::Fault { fault_id, stage })
     }
 
     pub(crate) fn crash(self, node: &str) -> Self {
-        self.add(Event::Crashed {
+        self.record(Event::Crashed {
             node: node.to_owned(),
-            how: "signal 6".to_owned(),
+            cause: "signal 6".to_owned(),
         })
     }
 
     pub(crate) fn view(self, node: &str, revision: u64, digest: &str) -> Self {
-        self.add(Event::View {
+        self.record(Event::View {
             node: node.to_owned(),
             revision,
             digest: digest.to_owned(),
         })
     }
 
-    pub(crate) fn command(self, what: &str, refusal: Option<&str>) -> Self {
-        self.add(Event::Command {
-            what: what.to_owned(),
-            refusal: refusal.map(str::to_owned),
+    pub(crate) fn admin_command(self, description: &str, error: Option<&str>) -> Self {
+        self.record(Event::AdminCommand {
+            description: description.to_owned(),
+            error: error.map(str::to_owned),
         })
     }
 
     pub(crate) fn phase(self, phase: Phase) -> Self {
-        self.add(Event::Phase(phase))
+        self.record(Event::Phase(phase))
     }
 
-    /// With a minute before it, so that nothing is under way any more.
-    pub(crate) fn over(self) -> Self {
-        self.wait(60_000_000).phase(Phase::Over)
+    /// Finishes the run after a minute of idle time, so that nothing counts as in flight.
+    pub(crate) fn finish(self) -> Self {
+        self.wait(60_000_000).phase(Phase::Finished)
     }
 
-    /// What `asked` knows of `node`.
-    pub(crate) fn census(self, asked: &str, node: &str, routes: &[&str], clients: &[&str]) -> Self {
-        let [asked, node] = [asked, node].map(str::to_owned);
+    /// Records that `reporter` lists `routes` and `clients` as belonging to `node`.
+    pub(crate) fn state_dump(
+        self,
+        reporter: &str,
+        node: &str,
+        routes: &[&str],
+        clients: &[&str],
+    ) -> Self {
+        let [reporter, node] = [reporter, node].map(str::to_owned);
         let routes = routes
             .iter()
-            .map(|it| ((*it).to_owned(), vec![node.clone()]));
-        let clients = clients.iter().map(|it| ((*it).to_owned(), node.clone()));
-        self.add(Event::Census(Census {
-            node: asked,
+            .map(|filter| ((*filter).to_owned(), vec![node.clone()]));
+        let clients = clients
+            .iter()
+            .map(|client| ((*client).to_owned(), node.clone()));
+        self.record(Event::StateDump(StateDump {
+            node: reporter,
             routes: routes.collect(),
             clients: clients.collect(),
         }))

@@ -1,22 +1,22 @@
-//! Which filter matches which topic, as the standard has it: a second opinion on what the
-//! broker thinks.
+//! MQTT topic filter matching, implemented independently of the broker so that the checkers do not
+//! share its bugs.
 
-/// The group of a shared subscription, and what its members want.
-pub(crate) fn group(filter: &str) -> Option<(&str, &str)> {
+/// Splits `$share/GROUP/FILTER` into group and filter. Returns `None` for other filters.
+pub(crate) fn split_shared(filter: &str) -> Option<(&str, &str)> {
     filter.strip_prefix("$share/")?.split_once('/')
 }
 
 pub(crate) fn matches(filter: &str, topic: &str) -> bool {
-    let filter = group(filter).map_or(filter, |(_, filter)| filter);
+    let filter = split_shared(filter).map_or(filter, |(_, filter)| filter);
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
     let mut levels = topic.split('/');
-    for wanted in filter.split('/') {
-        match (wanted, levels.next()) {
+    for filter_level in filter.split('/') {
+        match (filter_level, levels.next()) {
             ("#", _) => return true,
             ("+", Some(_)) => {}
-            (wanted, Some(level)) if wanted == level => {}
+            (filter_level, Some(level)) if filter_level == level => {}
             _ => return false,
         }
     }
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_and_topics() {
+    fn matches_wildcards_and_shared_filters() {
         for (filter, topic, expected) in [
             ("a/b", "a/b", true),
             ("a/b", "a", false),

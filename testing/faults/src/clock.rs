@@ -1,4 +1,4 @@
-//! A wall clock that is wrong, for one process.
+//! Shifts the wall clock of a child process, using the `LD_PRELOAD` library in `shim/clock.c`.
 
 use std::fs::File;
 use std::io;
@@ -7,21 +7,23 @@ use std::path::{Path, PathBuf};
 
 use crate::preload::compile;
 
-/// Preloaded by a process. Clocks that only measure how much time passes stay right.
+/// Controls the wall-clock offset of a process that preloads `library()`. Monotonic clocks are
+/// unaffected.
 #[derive(Debug)]
-pub struct WrongClock {
+pub struct SkewedClock {
     library: PathBuf,
-    offset: PathBuf,
+    offset_file: PathBuf,
 }
 
-impl WrongClock {
-    /// Right at first. What it needs is put into `directory`, which has to stay.
+impl SkewedClock {
+    /// Creates a clock with a zero offset. The library and the offset file are written to
+    /// `directory`, which must outlive the process.
     pub fn new(directory: &Path) -> io::Result<Self> {
         let clock = Self {
             library: compile(directory, "clock", include_str!("shim/clock.c"))?,
-            offset: directory.join("offset"),
+            offset_file: directory.join("offset"),
         };
-        std::fs::write(&clock.offset, [0; 8])?;
+        std::fs::write(&clock.offset_file, [0; 8])?;
         Ok(clock)
     }
 
@@ -29,15 +31,16 @@ impl WrongClock {
         &self.library
     }
 
-    /// From now on. The process has the file mapped, so it is written in place.
-    pub fn set(&self, offset_ms: i64) -> io::Result<()> {
-        let file = File::options().write(true).open(&self.offset)?;
+    /// Sets the offset with immediate effect. The file is overwritten in place, because the process
+    /// has it memory-mapped.
+    pub fn set_offset(&self, offset_ms: i64) -> io::Result<()> {
+        let file = File::options().write(true).open(&self.offset_file)?;
         file.write_all_at(&(offset_ms * 1_000_000).to_ne_bytes(), 0)
     }
 
-    /// For a process that preloads the library.
+    /// The environment variable to set for the process that preloads the library.
     pub fn environment(&self) -> (&'static str, &Path) {
-        ("CLOCK_OFFSET", &self.offset)
+        ("CLOCK_OFFSET", &self.offset_file)
     }
 }
 
@@ -51,22 +54,22 @@ mod tests {
     use crate::preload::preload;
 
     #[test]
-    fn a_process_has_another_time_as_soon_as_it_is_set() {
+    fn offset_shifts_wall_clock_of_child_process() {
         let directory = tempfile::tempdir().unwrap();
-        let clock = WrongClock::new(directory.path()).unwrap();
-        let time = || {
+        let clock = SkewedClock::new(directory.path()).unwrap();
+        let child_time = || {
             let (name, value) = clock.environment();
             let mut date = Command::new("date");
             date.arg("+%s").env(name, value);
             date.env("LD_PRELOAD", preload(&[clock.library()]));
-            let printed = String::from_utf8(date.output().unwrap().stdout).unwrap();
-            printed.trim().parse::<i64>().unwrap()
+            let stdout = String::from_utf8(date.output().unwrap().stdout).unwrap();
+            stdout.trim().parse::<i64>().unwrap()
         };
-        let right = time();
+        let real_time = child_time();
         for offset_s in [-3_600, 7_200] {
-            clock.set(offset_s * 1_000).unwrap();
-            let seen = time() - right - offset_s;
-            assert!((0..60).contains(&seen), "{seen} s");
+            clock.set_offset(offset_s * 1_000).unwrap();
+            let error_s = child_time() - real_time - offset_s;
+            assert!((0..60).contains(&error_s), "clock is off by {error_s} s");
         }
     }
 }

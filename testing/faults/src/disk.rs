@@ -1,25 +1,28 @@
-//! A disk that fails when it is told to, for one process.
+//! Injects disk errors and delays into a child process, using the `LD_PRELOAD` library in
+//! `shim/disk_fault.c`.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::preload::compile;
 
-/// Preloaded by a process, whose files below some directory it strikes.
+/// Controls the disk faults of a process that preloads `library()`. Only files under the directory
+/// passed to `environment()` are affected.
 #[derive(Debug)]
 pub struct FaultyDisk {
     library: PathBuf,
-    control: PathBuf,
+    control_file: PathBuf,
 }
 
 impl FaultyDisk {
-    /// All is well at first. What it needs is put into `directory`, which has to stay.
+    /// Creates a disk with no active fault. The library and the control file are written to
+    /// `directory`, which must outlive the process.
     pub fn new(directory: &Path) -> io::Result<Self> {
         let disk = Self {
             library: compile(directory, "disk_fault", include_str!("shim/disk_fault.c"))?,
-            control: directory.join("control"),
+            control_file: directory.join("control"),
         };
-        disk.set("none")?;
+        disk.set_fault("none")?;
         Ok(disk)
     }
 
@@ -27,24 +30,27 @@ impl FaultyDisk {
         &self.library
     }
 
-    /// What happens from now on, in the words of `shim/disk_fault.c`.
-    pub fn set(&self, fault: &str) -> io::Result<()> {
-        // Renamed, so that the process never reads half of it.
-        let fresh = self.control.with_extension("new");
-        std::fs::write(&fresh, fault)?;
-        std::fs::rename(&fresh, &self.control)
+    /// Sets the active fault: `none`, `eio`, `eio-sync`, `enospc`, `no-sync` or `slow
+    /// MILLISECONDS`. See `shim/disk_fault.c` for their effects.
+    pub fn set_fault(&self, fault: &str) -> io::Result<()> {
+        // Replace the file atomically, so that the process never reads a partial write.
+        let temporary = self.control_file.with_extension("new");
+        std::fs::write(&temporary, fault)?;
+        std::fs::rename(&temporary, &self.control_file)
     }
 
-    /// Calls that have been struck so far.
-    pub fn strikes(&self) -> u64 {
-        std::fs::metadata(self.control.with_extension("struck")).map_or(0, |file| file.len())
+    /// Number of calls affected by a fault so far. The library appends one byte per call to a file.
+    pub fn injected_count(&self) -> u64 {
+        std::fs::metadata(self.control_file.with_extension("struck"))
+            .map_or(0, |metadata| metadata.len())
     }
 
-    /// For a process that preloads the library and keeps its data below that directory.
-    pub fn environment<'a>(&'a self, below: &'a Path) -> [(&'static str, &'a Path); 2] {
+    /// The environment variables for a process that preloads the library and stores its data under
+    /// `data_dir`.
+    pub fn environment<'a>(&'a self, data_dir: &'a Path) -> [(&'static str, &'a Path); 2] {
         [
-            ("DISK_FAULT_CONTROL", &self.control),
-            ("DISK_FAULT_BELOW", below),
+            ("DISK_FAULT_CONTROL", &self.control_file),
+            ("DISK_FAULT_BELOW", data_dir),
         ]
     }
 }

@@ -1,5 +1,8 @@
-//! What a machine does to the processes on it when it fails: disks that return errors, are full,
-//! slow or lose their power, and clocks that are wrong. For tests and for the harness in `jepsen/`.
+//! Fault injection for tests and for the harness in `jepsen/`.
+//!
+//! - [`FaultyDisk`]: makes one process's writes and syncs fail or slow down.
+//! - [`LoopDisk`] and [`SmallDisk`]: real file systems that can lose power or fill up.
+//! - [`SkewedClock`]: shifts one process's wall clock.
 //!
 //! The public modules are utilities shared by the tests of several crates.
 
@@ -11,7 +14,7 @@ pub mod ports;
 mod preload;
 pub mod scale;
 
-pub use self::clock::WrongClock;
+pub use self::clock::SkewedClock;
 pub use self::disk::FaultyDisk;
 pub use self::loop_disk::{LoopDisk, SmallDisk};
 pub use self::preload::preload;

@@ -1,4 +1,5 @@
-//! An ext4 file system on a loop device that can lose its power. Needs root.
+//! Temporary file systems for disk fault tests: ext4 on a loop device, which can simulate power
+//! loss, and a size-limited tmpfs. Both need root.
 
 use std::fs::File;
 use std::io;
@@ -14,10 +15,10 @@ const IMAGE_BYTES: u64 = 3 << 30;
 
 /// `EXT4_IOC_SHUTDOWN`, `_IOR('X', 125, __u32)`.
 const SHUTDOWN: libc::c_ulong = 0x8004_587d;
-/// Not even the journal is flushed: what a pulled plug leaves.
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: flush neither data nor journal, as in a power loss.
 const NO_LOG_FLUSH: u32 = 2;
 
-/// Unmounted and removed when dropped, whatever happened.
+/// An ext4 file system on a loop device. It is unmounted and deleted on drop.
 #[derive(Debug)]
 pub struct LoopDisk {
     directory: TempDir,
@@ -33,9 +34,13 @@ impl LoopDisk {
         let directory = tempfile::tempdir_in(parent)?;
         let image = directory.path().join("image");
         File::create(&image)?.set_len(IMAGE_BYTES)?;
-        // Everything initialised at once: no background writes to the image.
-        let whole = "lazy_itable_init=0,lazy_journal_init=0";
-        run("mkfs.ext4", &["-q", "-F", "-E", whole], &[&image])?;
+        // Disable lazy initialisation, so that the kernel does not write in the background.
+        let extended_options = "lazy_itable_init=0,lazy_journal_init=0";
+        run(
+            "mkfs.ext4",
+            &["-q", "-F", "-E", extended_options],
+            &[&image],
+        )?;
         std::fs::create_dir(directory.path().join("mount"))?;
         let mut disk = Self {
             directory,
@@ -49,8 +54,8 @@ impl LoopDisk {
         self.directory.path().join("mount")
     }
 
-    /// From here on nothing reaches the device any more.
-    pub fn pull_the_plug(&self) -> io::Result<()> {
+    /// Simulates a power loss: no further writes reach the device.
+    pub fn cut_power(&self) -> io::Result<()> {
         let root = File::open(self.mount_point())?;
         let flag = NO_LOG_FLUSH;
         // SAFETY: the ioctl reads one u32 behind the pointer.
@@ -61,9 +66,9 @@ impl LoopDisk {
         Err(io::Error::last_os_error())
     }
 
-    /// Takes all the room that is left.
+    /// Uses up all free space by allocating a ballast file.
     pub fn fill(&self) -> io::Result<()> {
-        let file = File::create(self.ballast())?;
+        let file = File::create(self.ballast_path())?;
         let mut length = 0;
         for step in [256 << 20, 1 << 20, 4_096] {
             while fallocate(&file, FallocateFlags::empty(), length, step).is_ok() {
@@ -73,17 +78,17 @@ impl LoopDisk {
         Ok(())
     }
 
-    /// Gives it back.
-    pub fn empty(&self) -> io::Result<()> {
-        std::fs::remove_file(self.ballast())
+    /// Frees the space taken by `fill`.
+    pub fn free_space(&self) -> io::Result<()> {
+        std::fs::remove_file(self.ballast_path())
     }
 
-    fn ballast(&self) -> PathBuf {
+    fn ballast_path(&self) -> PathBuf {
         self.mount_point().join("ballast")
     }
 
-    /// Unmounts and mounts: the journal is replayed like after a power loss.
-    pub fn restart(&mut self) -> io::Result<()> {
+    /// Unmounts and mounts the file system, which replays the journal as after a power loss.
+    pub fn remount(&mut self) -> io::Result<()> {
         self.unmount()?;
         self.mount()
     }
@@ -96,7 +101,7 @@ impl LoopDisk {
     }
 
     fn unmount(&mut self) -> io::Result<()> {
-        // A killed process lets go of its files a moment later.
+        // Retry, because a killed process releases its files with a short delay.
         for _ in 0..100 {
             if run("umount", &[], &[&self.mount_point()]).is_ok() {
                 self.mounted = false;
@@ -112,13 +117,13 @@ impl LoopDisk {
 impl Drop for LoopDisk {
     fn drop(&mut self) {
         if self.mounted {
-            // The directory can't be removed then, which is all that can be said about it.
+            // `drop` cannot report errors; a failure only leaves the directory behind.
             let _ = self.unmount();
         }
     }
 }
 
-/// A small file system in memory, unmounted when dropped.
+/// A size-limited tmpfs, unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk {
     directory: TempDir,
@@ -140,6 +145,7 @@ impl SmallDisk {
         self.directory.path()
     }
 
+    /// Changes the total size to `megabytes`.
     pub fn grow(&self, megabytes: u64) -> io::Result<()> {
         let size = format!("remount,size={megabytes}m");
         run("mount", &["-o", &size], &[self.directory.path()])
@@ -148,22 +154,21 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // As with the other one.
+        // `drop` cannot report errors; a failure only leaves the directory behind.
         let _ = run("umount", &["-l"], &[self.directory.path()]);
     }
 }
 
-fn run(program: &str, words: &[&str], paths: &[&Path]) -> io::Result<()> {
-    let output = Command::new(program).args(words).args(paths).output();
-    let output = output.map_err(|error| {
-        io::Error::new(error.kind(), format!("{program} can't be run: {error}"))
-    })?;
+fn run(program: &str, args: &[&str], paths: &[&Path]) -> io::Result<()> {
+    let output = Command::new(program).args(args).args(paths).output();
+    let output = output
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot run {program}: {error}")))?;
     if output.status.success() {
         return Ok(());
     }
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    let complaint = complaint.trim();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr = stderr.trim();
     Err(io::Error::other(format!(
-        "{program} {words:?} {paths:?}: {complaint}"
+        "{program} {args:?} {paths:?}: {stderr}"
     )))
 }

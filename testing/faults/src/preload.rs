@@ -1,35 +1,35 @@
-//! Libraries that come between a process and the system.
+//! Compiles the C fault-injection libraries that child processes load through `LD_PRELOAD`.
 
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Compiles a library into that directory.
+/// Compiles the C code `source` to `<directory>/<name>.so` and returns that path.
 pub(crate) fn compile(directory: &Path, name: &str, source: &str) -> io::Result<PathBuf> {
-    let (text, library) = (
+    let (source_path, library) = (
         directory.join(format!("{name}.c")),
         directory.join(format!("{name}.so")),
     );
-    std::fs::write(&text, source)?;
+    std::fs::write(&source_path, source)?;
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-O2", "-Wall", "-Werror", "-o"]);
-    let compiled = compiler.args([&library, &text]).arg("-ldl").output();
-    let compiled = compiled.map_err(|error| {
+    let output = compiler.args([&library, &source_path]).arg("-ldl").output();
+    let output = output.map_err(|error| {
         io::Error::new(
             error.kind(),
-            format!("no C compiler, `cc`, can be run: {error}"),
+            format!("cannot run the C compiler `cc`: {error}"),
         )
     })?;
-    if !compiled.status.success() {
-        let complaint = String::from_utf8_lossy(&compiled.stderr);
-        return Err(io::Error::other(format!("{name}.c: {complaint}")));
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(io::Error::other(format!("{name}.c: {stderr}")));
     }
     Ok(library)
 }
 
-/// The value of the variable `LD_PRELOAD` for a process that is to have all of them.
+/// Returns the `LD_PRELOAD` value that loads all of `libraries`.
 pub fn preload(libraries: &[&Path]) -> OsString {
-    let libraries: Vec<_> = libraries.iter().map(|it| it.as_os_str()).collect();
+    let libraries: Vec<_> = libraries.iter().map(|path| path.as_os_str()).collect();
     libraries.join(":".as_ref())
 }

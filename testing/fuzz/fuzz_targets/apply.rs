@@ -1,21 +1,21 @@
-//! `apply` is total: any batch that decodes leaves a valid state, and two
-//! replicas with different hash seeds agree on everything.
+//! Fuzzes `ClusterState::apply`, the Raft state machine. Any batch of commands that decodes must
+//! leave a valid state, and two replicas with different hash seeds must stay identical.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::protocol::frame::{self, Format};
 use quorate_model::ids::Revision;
-use quorate_model::state::ClusterState;
+use quorate_model::protocol::frame::{self, Format};
 use quorate_model::protocol::wire;
+use quorate_model::state::ClusterState;
 
-const BATCH: Format = Format::new(*b"QBAT", 1);
+const BATCH_FORMAT: Format = Format::new(*b"QBAT", 1);
 
 fuzz_target!(|bodies: Vec<Vec<u8>>| {
     let mut left = ClusterState::new(1);
     let mut right = ClusterState::new(2);
-    for (at, body) in bodies.iter().enumerate() {
-        let revision = Revision::new(at as u64 + 1);
-        let entry = frame::seal_raw(BATCH, body);
+    for (index, body) in bodies.iter().enumerate() {
+        let revision = Revision::new(index as u64 + 1);
+        let entry = frame::encode_raw(BATCH_FORMAT, body);
         let Ok(batch) = wire::decode_batch(&entry) else {
             left.skip(revision);
             right.skip(revision);
@@ -27,5 +27,5 @@ fuzz_target!(|bodies: Vec<Vec<u8>>| {
         left.validate();
     }
     assert_eq!(left.digest(), right.digest());
-    assert_eq!(left.chain(), right.chain());
+    assert_eq!(left.chain_hash(), right.chain_hash());
 });

@@ -1,4 +1,5 @@
-//! Any bytes are a frame or a typed error, and what opens is what was sealed.
+//! Fuzzes the checksummed frame format. Arbitrary bytes must decode or return an error, and
+//! encoding and decoding must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -7,11 +8,11 @@ use quorate_model::protocol::frame::{self, Format};
 const FORMAT: Format = Format::new(*b"FUZZ", 1);
 
 fuzz_target!(|bytes: &[u8]| {
-    if let Ok(body) = frame::open_raw(FORMAT, bytes) {
-        assert_eq!(frame::seal_raw(FORMAT, body), bytes);
+    if let Ok(body) = frame::decode_raw(FORMAT, bytes) {
+        assert_eq!(frame::encode_raw(FORMAT, body), bytes);
     }
-    let sealed = frame::seal_raw(FORMAT, bytes);
-    assert_eq!(frame::open_raw(FORMAT, &sealed).ok(), Some(bytes));
-    // Behind a valid checksum, so that the archive's own validation is reached.
-    let _ = frame::open::<Vec<String>>(FORMAT, &sealed);
+    let encoded = frame::encode_raw(FORMAT, bytes);
+    assert_eq!(frame::decode_raw(FORMAT, &encoded).ok(), Some(bytes));
+    // The checksum is valid here, so the input reaches rkyv's validation of the body.
+    let _ = frame::decode::<Vec<String>>(FORMAT, &encoded);
 });

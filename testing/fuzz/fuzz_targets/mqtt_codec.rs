@@ -1,5 +1,5 @@
-//! A stream of MQTT of any version: whatever is a packet can be written, and what was
-//! written is the same packet again. The first byte chooses the version.
+//! Fuzzes the MQTT codec with a stream of packets. Every packet that decodes must survive an
+//! encode/decode round trip. The first input byte selects the protocol version.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -8,38 +8,42 @@ use quorate_mqtt::codec::{decode, decode_connect, encode};
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::version::Version;
 
-fn whole(bytes: &[u8]) -> Frame<'_> {
+/// Parses `bytes`, which must be exactly one complete packet.
+fn single_frame(bytes: &[u8]) -> Frame<'_> {
     match split(bytes, bytes.len()) {
-        Ok(Split::Whole { frame, bytes: all }) => {
-            assert_eq!(all, bytes.len());
+        Ok(Split::Complete {
+            frame,
+            bytes: frame_len,
+        }) => {
+            assert_eq!(frame_len, bytes.len());
             frame
         }
-        other => panic!("{bytes:02x?} were written as a packet: {other:?}"),
+        other => panic!("encoded packet {bytes:02x?} is not a complete frame: {other:?}"),
     }
 }
 
-fn write_and_read(version: Version, packet: &Packet<'_>) {
-    let mut written = Vec::new();
-    encode(version, packet, &mut written);
-    let again = decode(version, whole(&written));
-    assert_eq!(again.as_ref(), Ok(packet));
+fn assert_round_trip(version: Version, packet: &Packet<'_>) {
+    let mut encoded = Vec::new();
+    encode(version, packet, &mut encoded);
+    let decoded = decode(version, single_frame(&encoded));
+    assert_eq!(decoded.as_ref(), Ok(packet));
 }
 
 fuzz_target!(|input: &[u8]| {
-    let Some((choice, mut stream)) = input.split_first() else {
+    let Some((version_byte, mut stream)) = input.split_first() else {
         return;
     };
-    let version = match choice % 3 {
+    let version = match version_byte % 3 {
         0 => Version::V3_1,
         1 => Version::V3_1_1,
         _ => Version::V5,
     };
-    while let Ok(Split::Whole { frame, bytes }) = split(stream, stream.len()) {
+    while let Ok(Split::Complete { frame, bytes }) = split(stream, stream.len()) {
         if let Ok(packet) = decode(version, frame) {
-            write_and_read(version, &packet);
+            assert_round_trip(version, &packet);
         }
         if let Ok(connect) = decode_connect(frame) {
-            write_and_read(connect.version, &Packet::Connect(connect));
+            assert_round_trip(connect.version, &Packet::Connect(connect));
         }
         stream = &stream[bytes..];
     }

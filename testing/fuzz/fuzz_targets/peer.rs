@@ -1,22 +1,22 @@
-//! Whatever a core is sent ends in a refusal or in something that openraft can
-//! take.
+//! Fuzzes the decoding of Raft RPCs between core nodes. Every request and response must either be
+//! rejected or convert to a value that openraft accepts.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use quorate_core::fuzzing;
-use quorate_fuzz::forms;
+use quorate_fuzz::input_variants;
 use quorate_model::protocol::frame::Format;
 
-const REQUEST: Format = Format::new(*b"QPRQ", 1);
-const RESPONSE: Format = Format::new(*b"QPRS", 1);
-/// The sender in the golden files.
-const SENDER: u64 = 0x1122_3344_5566_7788;
+const REQUEST_FORMAT: Format = Format::new(*b"QPRQ", 1);
+const RESPONSE_PREFIX: Format = Format::new(*b"QPRS", 1);
+/// The sender ID used in the golden files, so that they are valid seed inputs.
+const SENDER_ID: u64 = 0x1122_3344_5566_7788;
 
 fuzz_target!(|bytes: &[u8]| {
-    for input in forms(REQUEST, bytes) {
-        let _ = fuzzing::peer_request(SENDER, &input);
+    for input in input_variants(REQUEST_FORMAT, bytes) {
+        let _ = fuzzing::peer_request(SENDER_ID, &input);
     }
-    for input in forms(RESPONSE, bytes) {
+    for input in input_variants(RESPONSE_PREFIX, bytes) {
         let _ = fuzzing::peer_response(&input);
     }
 });

@@ -1,5 +1,5 @@
-//! Whatever lies on the disk, a start ends in a store that works or in a typed
-//! refusal; and what it accepted once, it accepts again.
+//! Fuzzes Raft store recovery with arbitrary records on disk. Opening the store must succeed or
+//! return an error, and a store that opened once must open again.
 #![no_main]
 
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use libfuzzer_sys::fuzz_target;
 use openraft::{EmptyNode, Entry, TokioRuntime};
 use quorate_model::protocol::frame::{self, Format};
 use quorate_raft_store::{
-    Capture, Engine, SnapshotEncoder, Machine, MachineError, MemoryEngine, Payload, SnapshotFile,
+    Capture, Engine, Machine, MachineError, MemoryEngine, Payload, SnapshotEncoder, SnapshotFile,
     StoreConfig, Tree, Write, open,
 };
 
@@ -26,7 +26,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = TokioRuntime,
 );
 
-/// A place that the store looks at, and what lies there.
+/// A key-value pair to write to the storage engine before the store is opened.
 #[derive(Arbitrary, Debug)]
 enum Row {
     Meta {
@@ -44,22 +44,26 @@ enum Row {
         part: u8,
         record: Record,
     },
-    Stray {
+    /// An arbitrary key and value in any tree.
+    Raw {
         tree: u8,
         key: Vec<u8>,
         value: Vec<u8>,
     },
 }
 
+/// A value with a valid frame checksum, so that recovery goes on to parse its body.
 #[derive(Arbitrary, Debug)]
 struct Record {
-    /// Of the right kind, or of a wrong one.
+    /// Values above 200 replace the correct format tag with one from `META_KEYS`.
     kind: Option<u8>,
+    /// Values above 200 select format version 2 instead of 1.
     version: u8,
     body: Vec<u8>,
 }
 
-const META: [(&[u8], [u8; 4]); 5] = [
+/// The keys of the metadata tree, each with the format tag of its record.
+const META_KEYS: [(&[u8], [u8; 4]); 5] = [
     (b"format", *b"QSTO"),
     (b"vote", *b"QVOT"),
     (b"committed", *b"QCOM"),
@@ -68,22 +72,24 @@ const META: [(&[u8], [u8; 4]); 5] = [
 ];
 
 impl Record {
-    fn sealed(&self, right: [u8; 4]) -> Vec<u8> {
+    fn encode(&self, correct_kind: [u8; 4]) -> Vec<u8> {
         let kind = match self.kind {
-            Some(other) if other > 200 => META[usize::from(other) % META.len()].1,
-            _ => right,
+            Some(selector) if selector > 200 => {
+                META_KEYS[usize::from(selector) % META_KEYS.len()].1
+            }
+            _ => correct_kind,
         };
         let version = if self.version > 200 { 2 } else { 1 };
-        frame::seal_raw(Format::new(kind, version), &self.body)
+        frame::encode_raw(Format::new(kind, version), &self.body)
     }
 }
 
 impl Row {
-    fn write(&self) -> Write {
+    fn to_write(&self) -> Write {
         let (tree, key, value) = match self {
             Self::Meta { key, record } => {
-                let (key, kind) = META[usize::from(*key) % META.len()];
-                (Tree::Meta, key.to_vec(), record.sealed(kind))
+                let (key, kind) = META_KEYS[usize::from(*key) % META_KEYS.len()];
+                (Tree::Meta, key.to_vec(), record.encode(kind))
             }
             Self::Log {
                 index,
@@ -92,7 +98,7 @@ impl Row {
             } => {
                 let mut key = u64::from(*index).to_be_bytes().to_vec();
                 key.extend_from_slice(&u16::from(*part % 3).to_be_bytes());
-                (Tree::Log, key, record.sealed(*b"QLOG"))
+                (Tree::Log, key, record.encode(*b"QLOG"))
             }
             Self::Chunk {
                 sequence,
@@ -103,9 +109,9 @@ impl Row {
                 let mut key = u64::from(*sequence % 3).to_be_bytes().to_vec();
                 key.extend_from_slice(&u32::from(*chunk % 3).to_be_bytes());
                 key.extend_from_slice(&u16::from(*part % 2).to_be_bytes());
-                (Tree::Snapshot, key, record.sealed(*b"QSNC"))
+                (Tree::Snapshot, key, record.encode(*b"QSNC"))
             }
-            Self::Stray { tree, key, value } => {
+            Self::Raw { tree, key, value } => {
                 let tree = Tree::ALL[usize::from(*tree) % Tree::ALL.len()];
                 (tree, key.clone(), value.clone())
             }
@@ -114,18 +120,18 @@ impl Row {
     }
 }
 
-/// Takes every state.
-struct Anything;
+/// A state machine that accepts every entry and snapshot.
+struct NoopMachine;
 
-struct Nothing;
+struct EmptySnapshot;
 
-impl SnapshotEncoder for Nothing {
+impl SnapshotEncoder for EmptySnapshot {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         None
     }
 }
 
-impl Machine for Anything {
+impl Machine for NoopMachine {
     type Reply = ();
     type State = ();
 
@@ -135,12 +141,12 @@ impl Machine for Anything {
 
     fn skip(&mut self, _: u64) {}
 
-    fn note_voters(&mut self, _: u64, _: &BTreeSet<u64>) {}
+    fn apply_voters(&mut self, _: u64, _: &BTreeSet<u64>) {}
 
     fn capture(&self) -> Capture {
         Capture {
-            image: Box::new(Nothing),
-            after: None,
+            encoder: Box::new(EmptySnapshot),
+            last_index: None,
         }
     }
 
@@ -151,19 +157,22 @@ impl Machine for Anything {
     fn replace(&mut self, _: ()) {}
 }
 
-fn opens(engine: &Arc<MemoryEngine>) -> bool {
+fn can_open(engine: &Arc<MemoryEngine>) -> bool {
     let engine = Arc::clone(engine) as Arc<dyn Engine>;
-    let machine = Arc::new(RwLock::new(Anything));
+    let machine = Arc::new(RwLock::new(NoopMachine));
     open::<Types, _>(engine, machine, StoreConfig::default()).is_ok()
 }
 
 fuzz_target!(|rows: Vec<Row>| {
     let engine = Arc::new(MemoryEngine::new());
-    // A store of this build, so that the rows are looked at.
-    assert!(opens(&engine), "an empty engine is a fresh store");
-    let writes = rows.iter().map(Row::write).collect();
-    engine.write(writes).expect("memory takes it");
-    if opens(&engine) {
-        assert!(opens(&engine), "accepted once, refused at the next start");
+    // Initialise the store first, so that the next open recovers from the rows.
+    assert!(
+        can_open(&engine),
+        "failed to create a store on an empty engine"
+    );
+    let writes = rows.iter().map(Row::to_write).collect();
+    engine.write(writes).expect("in-memory write failed");
+    if can_open(&engine) {
+        assert!(can_open(&engine), "store opened once but failed to reopen");
     }
 });

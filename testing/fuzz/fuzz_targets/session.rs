@@ -1,86 +1,94 @@
-//! Whatever a client sends, whatever the broker decides and whenever both happen: a
-//! session stays valid, and what it sends are packets that its client can take.
+//! Fuzzes the MQTT session state machine with arbitrary interleavings of client packets, publish
+//! results, deliveries, timer ticks and reconnects. The session's invariants must hold after every
+//! input, and everything it sends must be a valid packet within the client's limits.
 #![no_main]
 
 use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::session::client_id::ClientId;
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::codec::frame::{MAX_FIXED_HEADER_BYTES, MAX_VARIABLE_INTEGER, Split, split};
 use quorate_mqtt::codec::{PublishHead, decode, encode};
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::message::{MessageRef, SessionNumber, MessageMeta};
-use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::packet::{Connect, LastWill, Packet, PublishProperties};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{
-    Accepted, Context, Delivery, DisconnectReason, GroupNumber, Input, ConnectParams, Outbox, Output, Session,
-    AckToken,
+    Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupNumber, Input,
+    Outbox, Output, Session,
 };
+use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
-const LARGEST: usize = MAX_FIXED_HEADER_BYTES + MAX_VARIABLE_INTEGER;
+const MAX_PACKET_BYTES: usize = MAX_FIXED_HEADER_BYTES + MAX_VARIABLE_INTEGER;
 const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 const TOPICS: [&str; 4] = ["a", "a/b", "$x", "é"];
 
-/// Decodes all that it gets.
-struct Wire {
+/// An `Outbox` that asserts that every outgoing packet decodes.
+struct CheckingOutbox {
     version: Version,
     max_bytes: usize,
-    room: usize,
+    /// Number of further messages that the outbox accepts.
+    capacity: usize,
 }
 
-struct World<'a> {
-    bytes: &'a [u8],
+/// Feeds one session with inputs decoded from the fuzzer's bytes.
+struct Driver<'a> {
+    remaining: &'a [u8],
     limits: Limits,
     now: MonotonicTime,
     session: Option<Session>,
-    wire: Wire,
-    tickets: Vec<AckToken>,
+    outbox: CheckingOutbox,
+    /// Tokens of the client's publishes that still await a result from the broker.
+    pending_acks: Vec<AckToken>,
 }
 
-impl Wire {
-    fn check(&self, bytes: &[u8]) {
-        let Ok(Split::Whole { frame, bytes: used }) = split(bytes, LARGEST) else {
-            panic!("no frame: {bytes:?}");
+impl CheckingOutbox {
+    fn assert_decodes(&self, bytes: &[u8]) {
+        let Ok(Split::Complete {
+            frame,
+            bytes: frame_len,
+        }) = split(bytes, MAX_PACKET_BYTES)
+        else {
+            panic!("not a complete frame: {bytes:?}");
         };
-        assert_eq!(used, bytes.len());
+        assert_eq!(frame_len, bytes.len());
         let packet = decode(self.version, frame);
         assert!(packet.is_ok(), "{packet:?}");
     }
 }
 
-impl Outbox for Wire {
+impl Outbox for CheckingOutbox {
     fn has_room(&self) -> bool {
-        self.room > 0
+        self.capacity > 0
     }
 
     fn send(&mut self, packet: &Packet<'_>) {
         let mut bytes = Vec::new();
         encode(self.version, packet, &mut bytes);
-        self.check(&bytes);
+        self.assert_decodes(&bytes);
     }
 
     fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
-        assert!(self.room > 0);
-        self.room -= 1;
+        assert!(self.capacity > 0);
+        self.capacity -= 1;
         let mut bytes = Vec::new();
         head.write(&mut bytes);
         bytes.extend_from_slice(message.payload);
         assert!(bytes.len() <= self.max_bytes);
-        self.check(&bytes);
+        self.assert_decodes(&bytes);
     }
 }
 
-impl<'a> World<'a> {
-    fn byte(&mut self) -> u8 {
-        let byte = self.bytes.split_off_first();
+impl<'a> Driver<'a> {
+    fn next_byte(&mut self) -> u8 {
+        let byte = self.remaining.split_off_first();
         byte.copied().unwrap_or_default()
     }
 
-    fn opening(&mut self) -> ConnectParams {
-        let [flags, quota, aliases, expiry_s] = [(); 4].map(|()| self.byte());
+    fn next_connect_params(&mut self) -> ConnectParams {
+        let [flags, quota, aliases, expiry_s] = [(); 4].map(|()| self.next_byte());
         let version = [Version::V3_1, Version::V3_1_1, Version::V5][usize::from(flags) % 3];
         let mut connect = Connect::new(version, "c");
         connect.clean_start = self.session.is_none();
@@ -95,33 +103,33 @@ impl<'a> World<'a> {
                 properties: PublishProperties::default(),
             });
         }
-        if version.is_5() {
+        if version.is_v5() {
             connect.session_expiry_s = Some(u32::from(expiry_s));
             connect.receive_maximum = NonZeroU16::new(u16::from(quota % 4));
             connect.topic_alias_maximum = u16::from(aliases % 4);
             connect.maximum_packet_size = NonZeroU32::new(u32::from(aliases / 4));
             connect.auth_method = (flags & 16 != 0).then_some("m");
         }
-        let fresh = || ClientId::new("fresh").unwrap();
-        let opening = ConnectParams::negotiate(&connect, &self.limits, fresh).unwrap();
-        self.wire = Wire {
+        let assign_client_id = || ClientId::new("fresh").unwrap();
+        let params = ConnectParams::negotiate(&connect, &self.limits, assign_client_id).unwrap();
+        self.outbox = CheckingOutbox {
             version,
-            max_bytes: opening.terms.max_packet_bytes as usize,
-            room: usize::MAX,
+            max_bytes: params.negotiated.max_packet_bytes as usize,
+            capacity: usize::MAX,
         };
-        opening
+        params
     }
 
     fn connect(&mut self) {
         if self.session.as_ref().is_some_and(Session::is_attached) {
             return;
         }
-        let opening = self.opening();
+        let params = self.next_connect_params();
         match &mut self.session {
-            Some(session) => drop(session.attach(opening, self.now)),
+            Some(session) => drop(session.attach(params, self.now)),
             None => {
-                self.tickets.clear();
-                let session = Session::open(opening, SessionNumber(1), self.now);
+                self.pending_acks.clear();
+                let session = Session::open(params, SessionNumber(1), self.now);
                 self.session = Some(session);
             }
         }
@@ -135,8 +143,8 @@ impl<'a> World<'a> {
             now: self.now,
             limits: &self.limits,
         };
-        match session.handle(context, input, &mut self.wire) {
-            Output::Publish(arrival) => self.tickets.extend(arrival.ticket),
+        match session.handle(context, input, &mut self.outbox) {
+            Output::Publish(publish) => self.pending_acks.extend(publish.ack_token),
             Output::Ended { .. } => {
                 self.session = None;
                 return;
@@ -146,72 +154,81 @@ impl<'a> World<'a> {
         session.validate();
     }
 
-    /// A packet that lies at the beginning of the bytes.
-    fn packet(&mut self) {
-        let bytes = self.bytes;
-        let Ok(Split::Whole { frame, bytes: used }) = split(bytes, LARGEST) else {
+    /// Passes the packet at the start of the remaining input to the session, if there is one.
+    fn receive_packet(&mut self) {
+        let bytes = self.remaining;
+        let Ok(Split::Complete {
+            frame,
+            bytes: frame_len,
+        }) = split(bytes, MAX_PACKET_BYTES)
+        else {
             return;
         };
-        self.bytes = &bytes[used..];
-        if let Ok(packet) = decode(self.wire.version, frame) {
+        self.remaining = &bytes[frame_len..];
+        if let Ok(packet) = decode(self.outbox.version, frame) {
             self.handle(Input::Packet(packet));
         }
     }
 
-    fn verdict(&mut self) {
-        let (at, reason) = (usize::from(self.byte()), self.byte());
-        if self.tickets.is_empty() {
+    /// Completes one pending publish with a fuzzer-chosen result.
+    fn complete_publish(&mut self) {
+        let (selector, reason) = (usize::from(self.next_byte()), self.next_byte());
+        if self.pending_acks.is_empty() {
             return;
         }
-        let ticket = self.tickets.swap_remove(at % self.tickets.len());
-        let is_matched = reason & 1 != 0;
+        let token = self
+            .pending_acks
+            .swap_remove(selector % self.pending_acks.len());
+        let has_subscribers = reason & 1 != 0;
         self.handle(match ReasonCode::from_byte(reason) {
-            Some(reason) if reason.is_error() && at & 1 != 0 => Input::NotKept(ticket, reason),
-            Some(reason) if reason.is_error() => Input::Verdict(ticket, Err(reason)),
-            _ => Input::Verdict(ticket, Ok(Accepted { is_matched })),
+            Some(reason) if reason.is_error() && selector & 1 != 0 => {
+                Input::DeliveredNotStored(token, reason)
+            }
+            Some(reason) if reason.is_error() => Input::PublishResult(token, Err(reason)),
+            _ => Input::PublishResult(token, Ok(Accepted { has_subscribers })),
         });
     }
 
     fn deliver(&mut self) {
-        let [shape, size, expiry_s] = [(); 3].map(|()| self.byte());
+        let [flags, size, expiry_s] = [(); 3].map(|()| self.next_byte());
         let expires = match expiry_s {
             0 => MonotonicTime::NEVER,
             seconds => self.now.plus_seconds(u32::from(seconds)),
         };
-        let qos = QOS[usize::from(shape & 3) % 3];
-        let traits = MessageMeta {
+        let qos = QOS[usize::from(flags & 3) % 3];
+        let meta = MessageMeta {
             qos,
             retain: false,
             expires,
             publisher: None,
         };
         let payload = vec![0; usize::from(size) * 8];
-        let topic = TOPICS[usize::from(shape >> 2 & 3)];
-        let id = NonZeroU32::new(u32::from(shape >> 4 & 3));
+        let topic = TOPICS[usize::from(flags >> 2 & 3)];
+        let subscription_id = NonZeroU32::new(u32::from(flags >> 4 & 3));
         self.handle(Input::Delivery(Delivery {
-            message: &MessageRef::new(traits, topic, &[], &payload),
+            message: &MessageRef::new(meta, topic, &[], &payload),
             qos,
-            retain: shape & 64 != 0,
-            subscription_ids: id.as_slice(),
-            group: (shape & 128 != 0).then_some(GroupNumber(NonZeroU64::MIN)),
-            place: None,
-            loan: None,
-            is_repeated: false,
+            retain: flags & 64 != 0,
+            subscription_ids: subscription_id.as_slice(),
+            group: (flags & 128 != 0).then_some(GroupNumber(NonZeroU64::MIN)),
+            log_position: None,
+            lease: None,
+            is_redelivery: false,
         }));
     }
 
     fn step(&mut self) {
-        match self.byte() % 12 {
-            0..4 => self.packet(),
-            4 => self.verdict(),
+        match self.next_byte() % 12 {
+            0..4 => self.receive_packet(),
+            4 => self.complete_publish(),
             5 | 6 => self.deliver(),
             7 => {
-                self.wire.room = usize::from(self.byte());
-                self.handle(Input::SignOfLife);
-                self.handle(Input::Room);
+                self.outbox.capacity = usize::from(self.next_byte());
+                self.handle(Input::Activity);
+                self.handle(Input::Writable);
             }
             8 => {
-                self.now = self.now.plus_millis(u64::from(self.byte()) * 500);
+                self.now = self.now.plus_millis(u64::from(self.next_byte()) * 500);
                 self.handle(Input::Tick);
             }
             9 => {
@@ -222,7 +239,7 @@ impl<'a> World<'a> {
             }
             10 => self.connect(),
             _ => {
-                let ends_session = self.byte() & 1 != 0;
+                let ends_session = self.next_byte() & 1 != 0;
                 self.handle(Input::Disconnect(DisconnectReason {
                     ends_session,
                     ..DisconnectReason::new(ReasonCode::AdministrativeAction)
@@ -233,8 +250,8 @@ impl<'a> World<'a> {
 }
 
 fuzz_target!(|bytes: &[u8]| {
-    let mut world = World {
-        bytes,
+    let mut driver = Driver {
+        remaining: bytes,
         limits: Limits {
             receive_maximum: NonZeroU16::new(3).unwrap(),
             max_queue_messages: 4,
@@ -244,15 +261,15 @@ fuzz_target!(|bytes: &[u8]| {
         },
         now: MonotonicTime::from_millis(0),
         session: None,
-        wire: Wire {
+        outbox: CheckingOutbox {
             version: Version::V5,
             max_bytes: 0,
-            room: 0,
+            capacity: 0,
         },
-        tickets: Vec::new(),
+        pending_acks: Vec::new(),
     };
-    world.connect();
-    while !world.bytes.is_empty() {
-        world.step();
+    driver.connect();
+    while !driver.remaining.is_empty() {
+        driver.step();
     }
 });

@@ -1,14 +1,14 @@
-//! Any text is a topic name or filter, or a typed error; and the index finds
-//! exactly the filters that match one by one.
+//! Fuzzes topic parsing and the topic filter index. Parsing must never panic, and the index must
+//! return exactly the filters that a linear scan matches.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::topic::index::FilterIndex;
 use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::index::FilterIndex;
 use quorate_model::topic::name::TopicName;
 
 fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
-    let (filters, topics, removed) = input;
+    let (filters, topics, removals) = input;
     let mut patterns: Vec<TopicFilter> = filters
         .into_iter()
         .filter_map(|text| TopicFilter::new(text).ok())
@@ -20,7 +20,7 @@ fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
     for filter in &patterns {
         index.insert(filter.pattern(), filter.pattern().to_owned());
     }
-    for position in removed {
+    for position in removals {
         if !patterns.is_empty() {
             let filter = patterns.remove(usize::from(position) % patterns.len());
             assert!(index.remove(filter.pattern()).is_some());
@@ -33,14 +33,14 @@ fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
         .into_iter()
         .filter_map(|text| TopicName::new(text).ok())
     {
-        let mut found = Vec::new();
-        index.for_each_match(topic.as_str(), |pattern| found.push(pattern.clone()));
-        found.sort();
+        let mut actual = Vec::new();
+        index.for_each_match(topic.as_str(), |pattern| actual.push(pattern.clone()));
+        actual.sort();
         let expected: Vec<String> = patterns
             .iter()
             .filter(|filter| filter.matches(&topic))
             .map(|filter| filter.pattern().to_owned())
             .collect();
-        assert_eq!(found, expected, "{topic}");
+        assert_eq!(actual, expected, "{topic}");
     }
 });

@@ -1,5 +1,6 @@
-//! Whatever stands before MQTT on a connection (a PROXY header, an upgrade, frames) is
-//! read or refused, and the same however the bytes arrive.
+//! Fuzzes the protocol layers below MQTT: PROXY protocol headers, the WebSocket upgrade and
+//! WebSocket frames. Parsing must never panic, and its result must not depend on how the input is
+//! split into reads.
 #![no_main]
 
 use arbitrary::Arbitrary;
@@ -12,25 +13,25 @@ use quorate_broker::websocket::reader::{Event, Reader};
 
 const PATH: &str = "/mqtt";
 const MAX_MESSAGE_BYTES: u64 = 512;
-/// What a fuzzer takes long to guess.
-const REQUEST: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\n\
+/// A valid start of an upgrade request, which the fuzzer would take too long to discover.
+const REQUEST_FORMAT: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\n\
     Connection: upgrade\r\nSec-WebSocket-Version: 13\r\n\
     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
-const RESPONSE: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\
+const RESPONSE_PREFIX: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\
     Connection: upgrade\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n";
 const NONCE: [u8; 16] = *b"the sample nonce";
-const PROXY_TEXT: &[u8] = b"PROXY TCP4 ";
-const PROXY_BINARY: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21";
+const PROXY_V1_PREFIX: &[u8] = b"PROXY TCP4 ";
+const PROXY_V2_PREFIX: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21";
 
 #[derive(Arbitrary, Debug)]
-struct Arrivals {
-    cuts: Vec<u8>,
+struct ChunkedInput {
+    chunk_sizes: Vec<u8>,
     bytes: Vec<u8>,
 }
 
-/// What frames said, with data as one piece where nothing else is between.
+/// An owned reader event. Consecutive data is merged, so that chunking does not affect it.
 #[derive(Debug, PartialEq, Eq)]
-enum Seen {
+enum FrameEvent {
     Data(Vec<u8>),
     Ping(Vec<u8>),
     Pong,
@@ -38,84 +39,88 @@ enum Seen {
     Failed(FrameError),
 }
 
-fuzz_target!(|arrivals: Arrivals| {
-    let Arrivals { cuts, bytes } = arrivals;
-    for input in [bytes.clone(), [REQUEST, bytes.as_slice()].concat()] {
-        check_upgrade(&input, &cuts);
+fuzz_target!(|chunked: ChunkedInput| {
+    let ChunkedInput { chunk_sizes, bytes } = chunked;
+    for input in [bytes.clone(), [REQUEST_FORMAT, bytes.as_slice()].concat()] {
+        check_upgrade(&input, &chunk_sizes);
     }
-    for input in [bytes.clone(), [RESPONSE, bytes.as_slice()].concat()] {
+    for input in [bytes.clone(), [RESPONSE_PREFIX, bytes.as_slice()].concat()] {
         if let Ok(Some(consumed)) = client::check_response(&input, NONCE) {
             assert!(consumed <= input.len());
         }
     }
-    for start in [b"".as_slice(), PROXY_TEXT, PROXY_BINARY] {
-        check_proxy_header(&[start, &bytes].concat(), &cuts);
+    for prefix in [b"".as_slice(), PROXY_V1_PREFIX, PROXY_V2_PREFIX] {
+        check_proxy_header(&[prefix, &bytes].concat(), &chunk_sizes);
     }
     for role in [Role::Server, Role::Client] {
-        assert_eq!(frames(role, &bytes, &cuts), frames(role, &bytes, &[]));
+        assert_eq!(
+            read_frames(role, &bytes, &chunk_sizes),
+            read_frames(role, &bytes, &[])
+        );
     }
 });
 
-fn check_upgrade(input: &[u8], cuts: &[u8]) {
-    let whole = handshake::accept(input, PATH);
-    if let Handshake::Accepted { consumed, .. } = whole {
+fn check_upgrade(input: &[u8], chunk_sizes: &[u8]) {
+    let full_result = handshake::accept(input, PATH);
+    if let Handshake::Accepted { consumed, .. } = full_result {
         assert!(consumed <= input.len());
     }
-    for end in ends(input.len(), cuts) {
-        let part = handshake::accept(&input[..end], PATH);
-        assert!(part == Handshake::NeedMore || part == whole);
+    for end in chunk_ends(input.len(), chunk_sizes) {
+        let partial_result = handshake::accept(&input[..end], PATH);
+        assert!(partial_result == Handshake::NeedMore || partial_result == full_result);
     }
 }
 
-fn check_proxy_header(input: &[u8], cuts: &[u8]) {
-    let whole = proxy_protocol::read(input);
-    if let Ok(Some(header)) = &whole {
+fn check_proxy_header(input: &[u8], chunk_sizes: &[u8]) {
+    let full_result = proxy_protocol::read(input);
+    if let Ok(Some(header)) = &full_result {
         assert!(header.consumed <= input.len());
     }
-    for end in ends(input.len(), cuts) {
-        let part = proxy_protocol::read(&input[..end]);
-        assert!(part == Ok(None) || part == whole);
+    for end in chunk_ends(input.len(), chunk_sizes) {
+        let partial_result = proxy_protocol::read(&input[..end]);
+        assert!(partial_result == Ok(None) || partial_result == full_result);
     }
 }
 
-fn ends(length: usize, cuts: &[u8]) -> impl Iterator<Item = usize> {
-    cuts.iter().scan(0, move |end, cut| {
-        *end = length.min(*end + usize::from(*cut));
+/// The end offset of each chunk, clamped to `length`.
+fn chunk_ends(length: usize, chunk_sizes: &[u8]) -> impl Iterator<Item = usize> {
+    chunk_sizes.iter().scan(0, move |end, size| {
+        *end = length.min(*end + usize::from(*size));
         Some(*end)
     })
 }
 
-fn frames(role: Role, bytes: &[u8], cuts: &[u8]) -> Vec<Seen> {
+fn read_frames(role: Role, bytes: &[u8], chunk_sizes: &[u8]) -> Vec<FrameEvent> {
     let mut bytes = bytes.to_vec();
     let mut reader = Reader::new(role, MAX_MESSAGE_BYTES);
-    let mut seen = Vec::new();
-    let mut begin = 0;
+    let mut events = Vec::new();
+    let mut start = 0;
     let length = bytes.len();
-    for end in ends(length, cuts).chain([length]) {
-        if let Err(error) = read_arrival(&mut reader, &mut bytes[begin..end], &mut seen) {
-            seen.push(Seen::Failed(error));
+    for end in chunk_ends(length, chunk_sizes).chain([length]) {
+        if let Err(error) = read_chunk(&mut reader, &mut bytes[start..end], &mut events) {
+            events.push(FrameEvent::Failed(error));
             break;
         }
-        begin = end;
+        start = end;
     }
-    seen
+    events
 }
 
-fn read_arrival(
+fn read_chunk(
     reader: &mut Reader,
     mut input: &mut [u8],
-    seen: &mut Vec<Seen>,
+    events: &mut Vec<FrameEvent>,
 ) -> Result<(), FrameError> {
     loop {
         let (consumed, event) = reader.read(input)?;
         match event {
-            Event::Data(data) => match seen.last_mut() {
-                Some(Seen::Data(before)) => before.extend_from_slice(data),
-                _ => seen.push(Seen::Data(data.to_vec())),
+            Event::Data(data) => match events.last_mut() {
+                Some(FrameEvent::Data(buffered)) => buffered.extend_from_slice(data),
+                _ => events.push(FrameEvent::Data(data.to_vec())),
             },
-            Event::Ping(payload) => seen.push(Seen::Ping(payload.to_vec())),
-            Event::Pong => seen.push(Seen::Pong),
-            Event::Close(code) => seen.push(Seen::Close(code.map(|code| code.number()))),
+            Event::Ping(payload) => events.push(FrameEvent::Ping(payload.to_vec())),
+            Event::Pong => events.push(FrameEvent::Pong),
+            Event::Close(code) => events.push(FrameEvent::Close(code.map(|code| code.number()))),
             Event::NeedMore => {
                 assert_eq!(consumed, input.len());
                 return Ok(());

@@ -1,15 +1,19 @@
-//! What the targets share.
+//! Helpers shared by the fuzz targets.
 
 use quorate_model::protocol::frame::{self, Format, HEADER_BYTES};
 
-/// The input as it is, and as the body of a frame whose checksum is right: no
-/// fuzzer guesses one. A sealed file as a seed, like the golden ones, loses its
-/// header for that.
-pub fn forms(format: Format, bytes: &[u8]) -> [Vec<u8>; 3] {
+/// Returns three variants of a fuzz input, two of them with a valid frame checksum, which a fuzzer
+/// cannot guess:
+///
+/// 1. the input unchanged;
+/// 2. the input as the body of a frame;
+/// 3. the input minus its header as the body of a frame, for seeds such as the golden files that
+///    are already framed.
+pub fn input_variants(format: Format, bytes: &[u8]) -> [Vec<u8>; 3] {
     let body = bytes.get(HEADER_BYTES..).unwrap_or_default();
     [
         bytes.to_vec(),
-        frame::seal_raw(format, bytes),
-        frame::seal_raw(format, body),
+        frame::encode_raw(format, bytes),
+        frame::encode_raw(format, body),
     ]
 }

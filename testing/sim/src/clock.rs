@@ -1,4 +1,4 @@
-//! A node's wall clock: the simulated time plus whatever somebody did to it.
+//! A node's simulated wall clock: simulated time plus the offset left by injected clock jumps.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_core::WallClock;
 use quorate_model::ids::Timestamp;
 
-/// Where simulated wall clocks start: some day in 2027.
+/// Wall-clock time at the start of every simulation, since the Unix epoch (January 2027).
 pub const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
 #[derive(Debug, Default)]
@@ -15,6 +15,7 @@ pub struct SimClock {
 }
 
 impl SimClock {
+    /// Moves the clock forwards, or backwards if `by_ms` is negative.
     pub fn jump(&self, by_ms: i64) {
         self.offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
@@ -24,7 +25,7 @@ impl WallClock for SimClock {
     fn now(&self) -> Timestamp {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
         let millis = (EPOCH + elapsed).as_millis() as i64;
-        let shown = millis.saturating_add(self.offset_ms.load(Ordering::Relaxed));
-        Timestamp::new(shown.max(0) as u64)
+        let with_offset = millis.saturating_add(self.offset_ms.load(Ordering::Relaxed));
+        Timestamp::new(with_offset.max(0) as u64)
     }
 }

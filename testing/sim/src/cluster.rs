@@ -1,5 +1,7 @@
-//! Runs one plan: steps the simulation, brings the world into the state that
-//! the faults in force ask for, and watches the nodes from outside.
+//! Driver of the Raft scenario: executes one plan on a cluster of bare Raft cores.
+//!
+//! It steps the simulation, applies the faults that are active at each tick, then heals all faults
+//! and waits for the cluster to recover. A run stops at the first invariant violation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,69 +10,73 @@ use std::time::Duration;
 
 use quorate_core::{CoreMetrics, Role};
 
+use crate::coverage::Coverage;
 use crate::event::Observation;
 use crate::fault::{Conditions, FaultKind};
-use crate::invariants::{BOUND, Final};
+use crate::invariants::{FinalState, RECOVERY_TIMEOUT};
 use crate::network::address;
-use crate::node::{Node, Order, World};
-use crate::oracle::{NOTHING_PANICS, Violation};
+use crate::node::{MembershipChange, Node, World};
+use crate::oracle::{NO_PANICS, Violation};
 use crate::panics;
-use crate::reach::Reach;
+use crate::plan::Plan;
 use crate::runtime::lock;
-use crate::schedule::Plan;
 use crate::simulation::{self, TICK};
 use quorate_checkers::rng::Rng;
 use quorate_model::mutant::ActiveMutant;
 
-/// How often the nodes are looked at from outside.
-const WATCH: Duration = Duration::from_millis(10);
+/// How often to check whether the cluster has recovered.
+const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What came of one run.
+/// The result and statistics of one run.
 #[derive(Debug, Clone, Default)]
-pub struct Outcome {
+pub struct RunOutcome {
     pub violation: Option<Violation>,
-    /// Equal for equal plans.
-    pub trace: u64,
-    pub events: u64,
+    /// Hash of all events. Equal plans produce equal hashes.
+    pub trace_hash: u64,
+    pub event_count: u64,
     pub operations: usize,
-    pub answered: usize,
+    /// Number of client operations that received a response.
+    pub acknowledged: usize,
+    /// Highest Raft log index that any node applied.
     pub entries: u64,
     pub simulated: Duration,
+    /// Time from the end of the faults to full recovery; `None` if the cluster did not recover.
     pub recovery: Option<Duration>,
-    pub reach: Reach,
-    pub story: Vec<String>,
+    pub coverage: Coverage,
+    /// Human-readable events; empty unless the run was asked to record them.
+    pub timeline: Vec<String>,
 }
 
-/// Runs `plan` to its end or to the first broken promise.
-pub fn run(plan: &Plan, planted: ActiveMutant, keeps_story: bool) -> Outcome {
-    let world = Arc::new(World::new(plan.clone(), planted, keeps_story));
+/// Runs `plan` to completion or to the first invariant violation.
+pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutcome {
+    let world = Arc::new(World::new(plan.clone(), mutant, record_timeline));
     let mut cluster = Cluster::new(world.clone());
     let recovery = cluster.run();
-    let finals = cluster.finals();
+    let final_states = cluster.final_states();
     if recovery.is_none() {
         for (_, metrics) in cluster.metrics() {
-            cluster.tell(format!("{metrics:?}"));
+            cluster.record_fault(format!("{metrics:?}"));
         }
     }
     let mut oracle = lock(&world.oracle);
     if oracle.violation().is_none() {
-        oracle.conclude(&finals, recovery);
+        oracle.finish(&final_states, recovery);
     }
     let operations = oracle.history.operations();
-    Outcome {
+    RunOutcome {
         violation: oracle.violation().cloned(),
-        trace: oracle.trace.hash(),
-        events: oracle.trace.events(),
+        trace_hash: oracle.trace.hash(),
+        event_count: oracle.trace.event_count(),
         operations: operations.len(),
-        answered: operations
+        acknowledged: operations
             .iter()
-            .filter(|operation| operation.answered().is_some())
+            .filter(|operation| operation.acknowledged().is_some())
             .count(),
-        entries: oracle.journal.last().unwrap_or(0),
+        entries: oracle.journal.last_revision().unwrap_or(0),
         simulated: cluster.sim.elapsed(),
         recovery,
-        reach: oracle.reach.reach(),
-        story: oracle.story().to_vec(),
+        coverage: oracle.coverage.coverage(),
+        timeline: oracle.timeline().to_vec(),
     }
 }
 
@@ -105,48 +111,49 @@ impl Cluster {
         }
     }
 
-    /// How long recovery took, if it came in time.
+    /// Runs the load phase, then heals all faults. Returns the time taken to recover, or `None`
+    /// after a violation or timeout.
     fn run(&mut self) -> Option<Duration> {
-        let load = Duration::from_millis(self.world.plan.load_ms);
-        while self.sim.elapsed() < load {
+        let load_duration = Duration::from_millis(self.world.plan.load_ms);
+        while self.sim.elapsed() < load_duration {
             self.apply_faults();
             if !self.step() {
                 return None;
             }
         }
-        self.change_to(Conditions::default());
+        self.apply_conditions(Conditions::default());
         self.restart_stopped();
-        self.world.end_load();
-        while self.sim.elapsed() <= load + BOUND {
+        self.world.finish_load();
+        while self.sim.elapsed() <= load_duration + RECOVERY_TIMEOUT {
             if !self.step() {
                 return None;
             }
-            if self.is_time_to_watch() && self.has_recovered() {
-                return Some(self.sim.elapsed().saturating_sub(load));
+            if self.is_recovery_check_due() && self.has_recovered() {
+                return Some(self.sim.elapsed().saturating_sub(load_duration));
             }
         }
         None
     }
 
-    /// One step of time; `false` once a promise is broken.
+    /// Advances the simulation by one tick. Returns `false` once an invariant is violated.
     fn step(&mut self) -> bool {
         lock(&self.world.oracle).set_time(self.sim.elapsed());
-        let stepped = self.sim.step();
-        if let Some(detail) = panics::of_a_task() {
-            lock(&self.world.oracle).fail(NOTHING_PANICS, detail);
+        let result = self.sim.step();
+        if let Some(detail) = panics::first_panic() {
+            lock(&self.world.oracle).fail(NO_PANICS, detail);
         }
-        if let Err(error) = stepped {
+        if let Err(error) = result {
             let detail = format!("a node failed: {error}");
-            lock(&self.world.oracle).fail("nodes stop for broken disks only", detail);
+            lock(&self.world.oracle).fail("nodes stop only on disk failure", detail);
         }
         lock(&self.world.oracle).violation().is_none()
     }
 
-    fn is_time_to_watch(&self) -> bool {
+    fn is_recovery_check_due(&self) -> bool {
         self.sim
             .elapsed()
             .as_millis()
-            .is_multiple_of(WATCH.as_millis())
+            .is_multiple_of(RECOVERY_CHECK_INTERVAL.as_millis())
     }
 
     fn metrics(&self) -> impl Iterator<Item = (u64, CoreMetrics)> {
@@ -155,10 +162,12 @@ impl Cluster {
             .filter_map(|node| Some((node.id, node.core()?.metrics())))
     }
 
-    fn finals(&self) -> Vec<Final> {
+    fn final_states(&self) -> Vec<FinalState> {
         let objects = lock(&self.world.oracle).history.objects();
         let nodes = self.nodes.iter();
-        nodes.filter_map(|node| node.end(&objects)).collect()
+        nodes
+            .filter_map(|node| node.final_state(&objects))
+            .collect()
     }
 
     fn apply_faults(&mut self) {
@@ -168,84 +177,93 @@ impl Cluster {
         let faults = &world.plan.faults;
         for fault in faults {
             if now_ms <= fault.from_ms && fault.from_ms < now_ms + step_ms {
-                self.begin(&fault.kind);
+                self.start_fault(&fault.kind);
             }
         }
-        let in_force = faults
+        let active = faults
             .iter()
             .filter(|fault| fault.from_ms < now_ms + step_ms && now_ms < fault.to_ms)
             .map(|fault| &fault.kind);
-        let conditions = Conditions::of(&world.plan.nodes(), in_force);
-        self.change_to(conditions);
+        let conditions = Conditions::from_faults(&world.plan.nodes(), active);
+        self.apply_conditions(conditions);
     }
 
-    /// What a fault does once, at its beginning.
-    fn begin(&mut self, fault: &FaultKind) {
-        self.tell(fault.to_string());
+    /// Applies the one-off effects of a fault at its start. Lasting effects are in `Conditions`.
+    fn start_fault(&mut self, fault: &FaultKind) {
+        self.record_fault(fault.to_string());
         match fault {
             FaultKind::PowerLoss(nodes) => {
                 for node in nodes {
                     self.crash(*node);
                     let machine = self.node(*node);
-                    let (kept, written) = machine.disk.lose_power(&mut self.rng);
-                    self.observe(*node, Observation::PowerLost { kept, written });
+                    let (survived, unsynced) = machine.disk.lose_power(&mut self.rng);
+                    self.observe(*node, Observation::PowerLost { survived, unsynced });
                 }
             }
             FaultKind::ClockJump { node, by_ms } => self.node(*node).clock.jump(*by_ms),
-            FaultKind::AddLearner { node } => self.order(Order::AddLearner(*node)),
-            FaultKind::ChangeVoters { voters } => {
-                self.order(Order::ChangeVoters(voters.clone()));
+            FaultKind::AddLearner { node } => {
+                self.request_change(MembershipChange::AddLearner(*node));
             }
-            FaultKind::RemoveLearner { node } => self.order(Order::Remove(*node)),
+            FaultKind::ChangeVoters { voters } => {
+                self.request_change(MembershipChange::ChangeVoters(voters.clone()));
+            }
+            FaultKind::RemoveLearner { node } => {
+                self.request_change(MembershipChange::Remove(*node));
+            }
             _ => {}
         }
     }
 
-    fn order(&self, order: Order) {
-        lock(&self.world.orders).push_back(order);
+    fn request_change(&self, change: MembershipChange) {
+        lock(&self.world.membership_changes).push_back(change);
     }
 
-    /// Brings the world from the present conditions to others.
-    fn change_to(&mut self, next: Conditions) {
+    /// Applies the difference between the current fault conditions and `next`.
+    fn apply_conditions(&mut self, next: Conditions) {
         if next == self.conditions {
             return;
         }
-        let now = std::mem::replace(&mut self.conditions, next.clone());
-        self.change_network(&now, &next);
-        self.change_disks(&now, &next);
-        for node in next.paused.difference(&now.paused) {
+        let previous = std::mem::replace(&mut self.conditions, next.clone());
+        self.apply_network_conditions(&previous, &next);
+        self.apply_disk_conditions(&previous, &next);
+        for node in next.paused.difference(&previous.paused) {
             self.node(*node).gate.close();
             self.observe(*node, Observation::Paused);
         }
-        for node in now.paused.difference(&next.paused) {
+        for node in previous.paused.difference(&next.paused) {
             self.node(*node).gate.open();
             self.observe(*node, Observation::Resumed);
         }
-        for node in next.down.difference(&now.down) {
+        for node in next.down.difference(&previous.down) {
             self.crash(*node);
         }
-        for node in now.down.difference(&next.down) {
+        for node in previous.down.difference(&next.down) {
             self.start(*node);
         }
     }
 
-    fn change_network(&mut self, now: &Conditions, next: &Conditions) {
-        let way = |from, to| [(address(from), address(to))];
-        simulation::change_network(&self.sim, &self.world.weather, (now, next), way);
+    fn apply_network_conditions(&mut self, previous: &Conditions, next: &Conditions) {
+        let paths = |from, to| [(address(from), address(to))];
+        simulation::apply_network_conditions(
+            &self.sim,
+            &self.world.network_faults,
+            (previous, next),
+            paths,
+        );
     }
 
-    fn change_disks(&mut self, now: &Conditions, next: &Conditions) {
+    fn apply_disk_conditions(&mut self, previous: &Conditions, next: &Conditions) {
         for node in &self.nodes {
             let sync_ms = next.slow_disks.get(&node.id);
             let sync_ms = sync_ms.unwrap_or(&self.world.plan.sync_ms);
             node.sync_ms.store(*sync_ms, Ordering::Relaxed);
         }
-        for node in next.broken_disks.difference(&now.broken_disks) {
+        for node in next.broken_disks.difference(&previous.broken_disks) {
             self.node(*node).disk.set_failing(true);
         }
-        for node in now.broken_disks.difference(&next.broken_disks) {
+        for node in previous.broken_disks.difference(&next.broken_disks) {
             self.node(*node).disk.set_failing(false);
-            // What the process saw of the disk is not forgiven: it starts anew.
+            // A process must not reuse a disk that failed, so restart it once the disk is repaired.
             if !next.down.contains(node) {
                 self.crash(*node);
                 self.start(*node);
@@ -258,7 +276,7 @@ impl Cluster {
         if self.sim.is_host_running(address(node)) {
             self.observe(node, Observation::Crashed);
         }
-        machine.forget_core();
+        machine.clear_core();
         self.sim.crash(address(node));
         machine.gate.reset();
         if self.conditions.paused.contains(&node) {
@@ -270,8 +288,8 @@ impl Cluster {
         self.sim.bounce(address(node));
     }
 
-    /// The end of a fault restarts what it took down; a process may also have
-    /// stopped a moment before its disk was mended.
+    /// Restarts nodes that are still down after healing, such as one that stopped just before its
+    /// disk was repaired.
     fn restart_stopped(&mut self) {
         for node in self.nodes.clone() {
             if !self.sim.is_host_running(address(node.id)) {
@@ -280,50 +298,52 @@ impl Cluster {
         }
     }
 
+    /// Whether every node is a voter, serves clients and has applied the leader's whole log.
+    /// Requests the membership changes needed to get there.
     fn has_recovered(&mut self) -> bool {
-        let everyone: BTreeSet<u64> = self.nodes.iter().map(|node| node.id).collect();
+        let all_nodes: BTreeSet<u64> = self.nodes.iter().map(|node| node.id).collect();
         let metrics: Vec<CoreMetrics> = self.metrics().map(|(_, metrics)| metrics).collect();
         let Some(leader) = metrics.iter().find(|metrics| metrics.role == Role::Leader) else {
             return false;
         };
         let voters: BTreeSet<u64> = leader.voters.iter().map(|node| node.get()).collect();
-        if voters != everyone {
-            self.gather_voters(leader, &everyone);
+        if voters != all_nodes {
+            self.promote_all_nodes(leader, &all_nodes);
             return false;
         }
-        metrics.len() == everyone.len()
-            && *lock(&self.world.recovered) == everyone
+        metrics.len() == all_nodes.len()
+            && *lock(&self.world.recovered) == all_nodes
             && metrics.iter().all(|metrics| {
                 metrics.applied == leader.last_log && metrics.last_log == leader.last_log
             })
     }
 
-    /// In the end every node has to be a voter, whatever was changed before.
-    fn gather_voters(&self, leader: &CoreMetrics, everyone: &BTreeSet<u64>) {
-        let mut orders = lock(&self.world.orders);
-        if !orders.is_empty() {
+    /// Queues the membership changes that make every node a voter, undoing those of the plan.
+    fn promote_all_nodes(&self, leader: &CoreMetrics, all_nodes: &BTreeSet<u64>) {
+        let mut changes = lock(&self.world.membership_changes);
+        if !changes.is_empty() {
             return;
         }
         let is_member = |node: &u64| {
             let members = leader.voters.iter().chain(&leader.learners);
             members.into_iter().any(|member| member.get() == *node)
         };
-        let strangers = everyone.iter().filter(|node| !is_member(node));
-        orders.extend(strangers.map(|node| Order::AddLearner(*node)));
-        orders.push_back(Order::ChangeVoters(everyone.clone()));
+        let non_members = all_nodes.iter().filter(|node| !is_member(node));
+        changes.extend(non_members.map(|node| MembershipChange::AddLearner(*node)));
+        changes.push_back(MembershipChange::ChangeVoters(all_nodes.clone()));
     }
 
     fn node(&self, id: u64) -> Arc<Node> {
         self.nodes[id as usize - 1].clone()
     }
 
-    fn tell(&self, what: String) {
-        self.observe(0, Observation::Fault { what });
+    fn record_fault(&self, description: String) {
+        self.observe(0, Observation::Fault { description });
     }
 
-    fn observe(&self, node: u64, what: Observation) {
+    fn observe(&self, node: u64, observation: Observation) {
         let mut oracle = lock(&self.world.oracle);
         oracle.set_time(self.sim.elapsed());
-        oracle.observe(node, what);
+        oracle.observe(node, observation);
     }
 }

@@ -1,13 +1,11 @@
-//! The disk of one node. It outlives the node's processes and knows what was
-//! written from what was synced.
+//! Simulated disk: an in-memory storage engine that distinguishes written from synced data and
+//! outlives the node's processes.
 //!
-//! A killed process loses nothing: what it wrote is in the operating system's
-//! hands. A power loss keeps what was synced and a random number of the batches
-//! written after that, in order; a batch is kept as a whole or not at all.
-//!
-//! A sync that failed is never made up for: the operating system shows what was
-//! written until the process ends, and no later sync writes it. The next process
-//! finds it as after a power loss.
+//! - Killing a process loses nothing, because its writes are in the page cache.
+//! - A power loss keeps the synced data and a random prefix of the unsynced batches. Batches are
+//!   atomic.
+//! - A failed sync is not repaired by a later one. Its batches stay readable until the process
+//!   ends, and the next process sees the disk as after a power loss.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,19 +21,19 @@ type Rows = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
 
 pub struct SimDisk {
     name: String,
-    state: Mutex<State>,
+    state: Mutex<DiskState>,
 }
 
 #[derive(Default)]
-struct State {
-    /// What reads see.
+struct DiskState {
+    /// The contents visible to reads.
     current: Rows,
-    /// What a power loss leaves at least.
+    /// The contents guaranteed to survive a power loss.
     durable: Rows,
     /// Written and not yet synced, oldest first.
     pending: Vec<Vec<Write>>,
-    /// Written before a sync that failed.
-    doubtful: Vec<Vec<Write>>,
+    /// Batches whose sync failed. No later sync makes them durable.
+    failed_batches: Vec<Vec<Write>>,
     /// Every sync fails while this is set.
     failing: bool,
 }
@@ -44,29 +42,29 @@ impl SimDisk {
     pub fn new(name: String) -> Self {
         Self {
             name,
-            state: Mutex::new(State::default()),
+            state: Mutex::new(DiskState::default()),
         }
     }
 
-    /// Returns how many unsynced batches survived, and of how many.
+    /// Simulates a power loss. Returns `(surviving, total)` counts of the unsynced batches.
     pub fn lose_power(&self, rng: &mut Rng) -> (usize, usize) {
         let mut state = lock(&self.state);
-        let mut unsynced = std::mem::take(&mut state.doubtful);
+        let mut unsynced = std::mem::take(&mut state.failed_batches);
         unsynced.append(&mut state.pending);
-        let kept = rng.below(unsynced.len() as u64 + 1) as usize;
-        for batch in &unsynced[..kept] {
-            change(&mut state.durable, batch);
+        let survived = rng.below(unsynced.len() as u64 + 1) as usize;
+        for batch in &unsynced[..survived] {
+            apply_batch(&mut state.durable, batch);
         }
         state.current = state.durable.clone();
-        (kept, unsynced.len())
+        (survived, unsynced.len())
     }
 
-    /// Whether a sync failed in the life of this process.
-    pub fn is_doubtful(&self) -> bool {
-        !lock(&self.state).doubtful.is_empty()
+    /// Whether the disk holds batches whose sync failed.
+    pub fn has_failed_batches(&self) -> bool {
+        !lock(&self.state).failed_batches.is_empty()
     }
 
-    /// The log's rows beyond this entry; their keys begin with the entry's index.
+    /// Returns the Raft log rows after `index`. Their keys start with the big-endian entry index.
     pub fn log_after(&self, index: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let state = lock(&self.state);
         let from = (Tree::Log, (index + 1).to_be_bytes().to_vec());
@@ -76,7 +74,7 @@ impl SimDisk {
             .collect()
     }
 
-    /// From now on a sync returns EIO, or works again.
+    /// Sets whether syncs fail with an I/O error.
     pub fn set_failing(&self, failing: bool) {
         lock(&self.state).failing = failing;
     }
@@ -91,7 +89,7 @@ impl fmt::Debug for SimDisk {
 impl Engine for SimDisk {
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
         let mut state = lock(&self.state);
-        change(&mut state.current, &batch);
+        apply_batch(&mut state.current, &batch);
         state.pending.push(batch);
         Ok(())
     }
@@ -100,12 +98,12 @@ impl Engine for SimDisk {
         let mut state = lock(&self.state);
         if state.failing {
             let unsynced = std::mem::take(&mut state.pending);
-            state.doubtful.extend(unsynced);
+            state.failed_batches.extend(unsynced);
             return Err(StoreError::disk("sync", &self.name, "input/output error"));
         }
-        state.doubtful.clear();
+        state.failed_batches.clear();
         for batch in std::mem::take(&mut state.pending) {
-            change(&mut state.durable, &batch);
+            apply_batch(&mut state.durable, &batch);
         }
         Ok(())
     }
@@ -144,7 +142,7 @@ impl Engine for SimDisk {
     }
 }
 
-fn change(rows: &mut Rows, batch: &[Write]) {
+fn apply_batch(rows: &mut Rows, batch: &[Write]) {
     for write in batch {
         match write {
             Write::Put { tree, key, value } => {
@@ -163,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    fn put(key: u8) -> Vec<Write> {
+    fn put_batch(key: u8) -> Vec<Write> {
         let value = vec![key];
         [Tree::Log, Tree::Meta]
             .map(|tree| Write::Put {
@@ -174,49 +172,53 @@ mod tests {
             .into()
     }
 
-    fn keys(disk: &SimDisk) -> Vec<u8> {
+    fn log_keys(disk: &SimDisk) -> Vec<u8> {
         let rows = disk.range(Tree::Log, &[0], &[255], 100).unwrap();
         rows.into_iter().map(|(key, _)| key[0]).collect()
     }
 
     #[test]
-    fn a_power_loss_keeps_what_was_synced_and_a_prefix_of_the_rest() {
-        let mut kept = std::collections::BTreeSet::new();
+    fn power_loss_keeps_synced_data_and_prefix_of_unsynced() {
+        let mut outcomes = std::collections::BTreeSet::new();
         for seed in 0..50 {
             let disk = SimDisk::new("disk".to_owned());
-            disk.write(put(1)).unwrap();
+            disk.write(put_batch(1)).unwrap();
             disk.sync().unwrap();
-            disk.write(put(2)).unwrap();
-            disk.write(put(3)).unwrap();
-            assert_eq!(keys(&disk), [1, 2, 3]);
+            disk.write(put_batch(2)).unwrap();
+            disk.write(put_batch(3)).unwrap();
+            assert_eq!(log_keys(&disk), [1, 2, 3]);
             disk.lose_power(&mut Rng::new(seed));
-            kept.insert(keys(&disk));
+            outcomes.insert(log_keys(&disk));
             let last = disk.last(Tree::Meta).unwrap().unwrap().0;
-            assert_eq!(last, [*keys(&disk).last().unwrap()], "a batch is whole");
+            assert_eq!(
+                last,
+                [*log_keys(&disk).last().unwrap()],
+                "batches must be atomic"
+            );
         }
-        assert_eq!(kept, [vec![1], vec![1, 2], vec![1, 2, 3]].into());
+        assert_eq!(outcomes, [vec![1], vec![1, 2], vec![1, 2, 3]].into());
     }
 
     #[test]
-    fn a_failing_sync_makes_nothing_durable() {
+    fn failed_sync_makes_nothing_durable() {
         let disk = SimDisk::new("disk".to_owned());
-        disk.write(put(1)).unwrap();
+        disk.write(put_batch(1)).unwrap();
         disk.set_failing(true);
         assert!(disk.sync().unwrap_err().to_string().contains("sync disk"));
         assert_eq!(disk.last(Tree::Snapshot).unwrap(), None);
     }
 
     #[test]
-    fn no_later_sync_makes_up_for_a_failed_one() {
+    fn later_sync_does_not_repair_failed_sync() {
         let disk = SimDisk::new("disk".to_owned());
-        disk.write(put(1)).unwrap();
+        disk.write(put_batch(1)).unwrap();
         disk.set_failing(true);
         disk.sync().unwrap_err();
         disk.set_failing(false);
-        disk.write(put(2)).unwrap();
+        disk.write(put_batch(2)).unwrap();
         disk.sync().unwrap();
-        assert_eq!(keys(&disk), [1, 2]);
+        assert_eq!(log_keys(&disk), [1, 2]);
         disk.lose_power(&mut Rng::new(1));
-        assert_eq!(keys(&disk), [2]);
+        assert_eq!(log_keys(&disk), [2]);
     }
 }

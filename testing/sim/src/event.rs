@@ -1,5 +1,5 @@
-//! Everything that can be observed in a run, as one stream. The trace hash and
-//! the invariants are both fed from it.
+//! The events observed during a run of the Raft scenario. They form a single stream that feeds both
+//! the trace hash and the invariant checks.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -10,34 +10,34 @@ use quorate_model::state::change::Change;
 use quorate_model::state::reply::{Replies, RequestOutcome};
 
 use crate::history::{Action, Micros, OperationId, Outcome};
-use quorate_checkers::linearizable::claims::Holding;
+use quorate_checkers::linearizable::claims::Ownership;
 
 #[derive(Debug, Clone, Hash)]
 pub struct Event {
     pub at: Micros,
-    /// 0 for what concerns no single node.
+    /// The node concerned, or 0 for cluster-wide events.
     pub node: u64,
-    pub what: Observation,
+    pub observation: Observation,
 }
 
 #[derive(Debug, Clone, Hash)]
 pub enum Observation {
-    /// A process begins.
+    /// A process started on the node.
     Started {
         incarnation: u64,
     },
-    /// The core is up: from here on it takes part.
-    Serves,
-    /// The core gave up by itself.
+    /// The core finished starting and now takes part in Raft.
+    Ready,
+    /// The core stopped itself after a fatal error.
     Stopped {
         error: String,
     },
-    /// The process was ended from outside.
+    /// The simulator killed the process.
     Crashed,
-    /// The machine lost power; how many of the unsynced batches it kept.
+    /// The machine lost power; `survived` of its `unsynced` batches reached the disk.
     PowerLost {
-        kept: usize,
-        written: usize,
+        survived: usize,
+        unsynced: usize,
     },
     Paused,
     Resumed,
@@ -45,35 +45,37 @@ pub enum Observation {
     DiskFailed {
         error: String,
     },
-    /// The process asked a disk for more that had failed it.
+    /// The process wrote to or synced a disk that had already returned an error.
     FailedDiskUsed {
         operation: &'static str,
     },
-    /// Something the schedule did.
+    /// The simulator injected a fault or performed a membership change.
     Fault {
-        what: String,
+        description: String,
     },
     /// An entry was applied.
-    Applied(Step),
-    /// The state was replaced by a snapshot's.
-    Restored(Step),
-    /// The node believes that it leads.
-    Leads {
+    Applied(StateSummary),
+    /// The state was restored from a snapshot.
+    Restored(StateSummary),
+    /// The node considers itself the leader of `term`.
+    BecameLeader {
         term: u64,
     },
-    /// The node has a newer snapshot, built by itself or a leader's.
-    HasSnapshot {
+    /// The node has a newer snapshot, either built locally or received from the leader.
+    NewSnapshot {
         revision: u64,
     },
-    /// A change of the group that this leader carried out.
+    /// The node, as leader, completed a membership change.
     MembersChanged {
         before: Members,
         after: Members,
     },
+    /// A client started an operation.
     Invoked {
         id: OperationId,
         action: Action,
     },
+    /// A client operation finished.
     Completed {
         id: OperationId,
         outcome: Outcome,
@@ -86,34 +88,34 @@ pub struct Members {
     pub learners: BTreeSet<NodeId>,
 }
 
-/// The replicated state of one node after one entry.
+/// Summary of one node's replicated state after it applied an entry or restored a snapshot.
 #[derive(Debug, Clone)]
-pub struct Step {
+pub struct StateSummary {
     pub revision: u64,
-    /// Over all entries so far.
-    pub chain: u128,
-    /// Of the whole state.
-    pub digest: u128,
-    /// Of the part that replicants see.
-    pub view: u128,
-    /// What the entry changed; nothing after a restore.
+    /// Running hash of all entries applied so far.
+    pub chain_hash: u128,
+    /// Hash of the whole cluster state.
+    pub state_digest: u128,
+    /// Hash of the view, the part of the state that is replicated to non-Raft nodes.
+    pub view_digest: u128,
+    /// The changes that the entry made; empty after a restore.
     pub changes: Vec<Change>,
-    /// What its requests were answered; nothing after a restore.
+    /// The outcome of each request in the entry; empty after a restore.
     pub outcomes: Vec<RequestOutcome>,
-    /// Who holds the clients that the workload knows.
-    pub holders: Vec<(u32, Option<Holding>)>,
+    /// The owner of each MQTT client ID that the workload currently uses.
+    pub owners: Vec<(u32, Option<Ownership>)>,
 }
 
-impl Step {
-    /// The answers to requests that had taken effect at an earlier revision.
-    pub fn repeated(&self) -> impl Iterator<Item = &Replies> {
-        let granted = self.outcomes.iter().flatten();
-        granted.filter(|replies| replies.revision.get() != self.revision)
+impl StateSummary {
+    /// Replies to retried requests, which had already taken effect at an earlier revision.
+    pub fn deduplicated_replies(&self) -> impl Iterator<Item = &Replies> {
+        let accepted = self.outcomes.iter().flatten();
+        accepted.filter(|replies| replies.revision.get() != self.revision)
     }
 }
 
 impl Members {
-    pub fn of(metrics: &CoreMetrics) -> Self {
+    pub fn from_metrics(metrics: &CoreMetrics) -> Self {
         Self {
             voters: metrics.voters.clone(),
             learners: metrics.learners.clone(),
@@ -125,13 +127,13 @@ impl Members {
     }
 }
 
-/// The digests stand for the changes and the outcomes.
-impl Hash for Step {
+/// Omits `changes` and `outcomes`, which the digests already cover.
+impl Hash for StateSummary {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.revision.hash(hasher);
-        self.chain.hash(hasher);
-        self.digest.hash(hasher);
-        self.view.hash(hasher);
-        self.holders.hash(hasher);
+        self.chain_hash.hash(hasher);
+        self.state_digest.hash(hasher);
+        self.view_digest.hash(hasher);
+        self.owners.hash(hasher);
     }
 }

@@ -1,10 +1,12 @@
-//! The faults a schedule can hold and the conditions that follow from those in
-//! force. Pure: the cluster compares two conditions and acts on the difference.
+//! The faults that a plan can inject, and the conditions that result from the active ones.
+//!
+//! This module has no side effects: the driver compares successive `Conditions` and applies the
+//! difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// A fault and when it begins and ends, in milliseconds of simulated time.
+/// A fault with its start and end, in milliseconds of simulated time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     pub from_ms: u64,
@@ -12,57 +14,59 @@ pub struct Fault {
     pub kind: FaultKind,
 }
 
+/// What a fault does. Nodes are identified by number, starting at 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FaultKind {
-    /// The process dies and is started again when the fault ends.
+    /// Kills the processes and restarts them when the fault ends.
     Kill(Vec<u64>),
-    /// Like `Kill`, and what was not synced is lost but for a random prefix.
+    /// Like `Kill`, but only a random prefix of the unsynced writes survives.
     PowerLoss(Vec<u64>),
-    /// The process stands still while time goes on.
+    /// Suspends the processes, like SIGSTOP, while time advances.
     Pause(Vec<u64>),
-    /// Nothing passes between these nodes and all others.
+    /// Partitions these nodes from all others.
     Isolate(Vec<u64>),
-    /// Nothing passes between these pairs, while others may reach both.
-    Cut(Vec<(u64, u64)>),
-    /// Nothing passes from the first to the second of each pair.
-    CutOneWay(Vec<(u64, u64)>),
-    /// Messages between all nodes take up to so long.
+    /// Blocks traffic in both directions within each pair. Other nodes can still reach both.
+    Partition(Vec<(u64, u64)>),
+    /// Blocks traffic from the first to the second node of each pair.
+    PartitionOneWay(Vec<(u64, u64)>),
+    /// Raises the maximum latency between all nodes to `max_ms`.
     Delay { max_ms: u64 },
-    /// Datagrams get lost or come twice.
+    /// Drops or duplicates datagrams at random.
     Loss {
         loss_permille: u64,
         duplicate_permille: u64,
     },
-    /// A sync takes up to so long.
+    /// Raises the node's maximum sync latency to `max_ms`.
     SlowDisk { node: u64, max_ms: u64 },
-    /// Every sync fails; the node has to stop, and starts again afterwards.
+    /// Makes every sync fail. The node must stop, and is restarted when the fault ends.
     BrokenDisk { node: u64 },
-    /// The wall clock jumps at the beginning of the fault.
+    /// Shifts the node's wall clock once, at the start of the fault.
     ClockJump { node: u64, by_ms: i64 },
-    /// A node joins as learner at the beginning of the fault.
+    /// Adds the node as a Raft learner at the start of the fault.
     AddLearner { node: u64 },
-    /// These become the voters at the beginning of the fault.
+    /// Replaces the set of Raft voters at the start of the fault.
     ChangeVoters { voters: BTreeSet<u64> },
-    /// A learner leaves the group at the beginning of the fault.
+    /// Removes a learner from the Raft group at the start of the fault.
     RemoveLearner { node: u64 },
 }
 
-/// The state of the world that a set of faults asks for.
+/// The combined effect of all faults that are active at one time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Conditions {
     pub down: BTreeSet<u64>,
     pub paused: BTreeSet<u64>,
-    /// From, to.
-    pub cuts: BTreeSet<(u64, u64)>,
+    /// Directed links `(from, to)` that drop all traffic.
+    pub blocked_links: BTreeSet<(u64, u64)>,
     pub delay_ms: Option<u64>,
     pub loss_permille: u64,
     pub duplicate_permille: u64,
+    /// Maximum sync latency in milliseconds, by node.
     pub slow_disks: BTreeMap<u64, u64>,
     pub broken_disks: BTreeSet<u64>,
 }
 
 impl Conditions {
-    pub fn of<'a>(nodes: &[u64], faults: impl IntoIterator<Item = &'a FaultKind>) -> Self {
+    pub fn from_faults<'a>(nodes: &[u64], faults: impl IntoIterator<Item = &'a FaultKind>) -> Self {
         let mut conditions = Self::default();
         for fault in faults {
             conditions.add(nodes, fault);
@@ -74,19 +78,19 @@ impl Conditions {
         match fault {
             FaultKind::Kill(down) | FaultKind::PowerLoss(down) => self.down.extend(down),
             FaultKind::Pause(paused) => self.paused.extend(paused),
-            FaultKind::Isolate(inside) => {
-                for node in inside {
-                    for other in nodes.iter().filter(|other| !inside.contains(other)) {
-                        self.cut_both_ways(*node, *other);
+            FaultKind::Isolate(isolated) => {
+                for node in isolated {
+                    for other in nodes.iter().filter(|other| !isolated.contains(other)) {
+                        self.block_both_ways(*node, *other);
                     }
                 }
             }
-            FaultKind::Cut(pairs) => {
-                for (one, other) in pairs {
-                    self.cut_both_ways(*one, *other);
+            FaultKind::Partition(pairs) => {
+                for (first, second) in pairs {
+                    self.block_both_ways(*first, *second);
                 }
             }
-            FaultKind::CutOneWay(pairs) => self.cuts.extend(pairs),
+            FaultKind::PartitionOneWay(pairs) => self.blocked_links.extend(pairs),
             FaultKind::Delay { max_ms } => {
                 self.delay_ms = Some(self.delay_ms.unwrap_or(0).max(*max_ms));
             }
@@ -98,8 +102,8 @@ impl Conditions {
                 self.duplicate_permille = self.duplicate_permille.max(*duplicate_permille);
             }
             FaultKind::SlowDisk { node, max_ms } => {
-                let slow = self.slow_disks.entry(*node).or_default();
-                *slow = (*slow).max(*max_ms);
+                let sync_ms = self.slow_disks.entry(*node).or_default();
+                *sync_ms = (*sync_ms).max(*max_ms);
             }
             FaultKind::BrokenDisk { node } => {
                 self.broken_disks.insert(*node);
@@ -111,9 +115,9 @@ impl Conditions {
         }
     }
 
-    fn cut_both_ways(&mut self, one: u64, other: u64) {
-        self.cuts.insert((one, other));
-        self.cuts.insert((other, one));
+    fn block_both_ways(&mut self, first: u64, second: u64) {
+        self.blocked_links.insert((first, second));
+        self.blocked_links.insert((second, first));
     }
 }
 
@@ -130,6 +134,7 @@ impl fmt::Display for Fault {
     }
 }
 
+// This text is hashed into the trace of a run, so changing it changes trace hashes.
 impl fmt::Display for FaultKind {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -137,8 +142,10 @@ impl fmt::Display for FaultKind {
             Self::PowerLoss(nodes) => write!(formatter, "power loss at {nodes:?}"),
             Self::Pause(nodes) => write!(formatter, "pause {nodes:?}"),
             Self::Isolate(nodes) => write!(formatter, "isolate {nodes:?} from the rest"),
-            Self::Cut(pairs) => write!(formatter, "cut between {pairs:?}"),
-            Self::CutOneWay(pairs) => write!(formatter, "cut one way, from and to: {pairs:?}"),
+            Self::Partition(pairs) => write!(formatter, "cut between {pairs:?}"),
+            Self::PartitionOneWay(pairs) => {
+                write!(formatter, "cut one way, from and to: {pairs:?}")
+            }
             Self::Delay { max_ms } => write!(formatter, "delay of up to {max_ms} ms"),
             Self::Loss {
                 loss_permille,
@@ -169,22 +176,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlapping_faults_add_up() {
+    fn overlapping_faults_combine() {
         let faults = [
             FaultKind::Kill(vec![1]),
             FaultKind::PowerLoss(vec![1, 2]),
             FaultKind::Isolate(vec![3]),
-            FaultKind::CutOneWay(vec![(1, 2)]),
+            FaultKind::PartitionOneWay(vec![(1, 2)]),
             FaultKind::Delay { max_ms: 5 },
             FaultKind::Delay { max_ms: 9 },
         ];
-        let conditions = Conditions::of(&[1, 2, 3], &faults);
+        let conditions = Conditions::from_faults(&[1, 2, 3], &faults);
         assert_eq!(conditions.down, [1, 2].into());
         assert_eq!(
-            conditions.cuts,
+            conditions.blocked_links,
             [(3, 1), (1, 3), (3, 2), (2, 3), (1, 2)].into()
         );
         assert_eq!(conditions.delay_ms, Some(9));
-        assert_eq!(Conditions::of(&[1], []), Conditions::default());
+        assert_eq!(Conditions::from_faults(&[1], []), Conditions::default());
     }
 }

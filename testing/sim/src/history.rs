@@ -1,80 +1,82 @@
-//! What the clients did and what they were told, in simulated time.
+//! The history of client operations in the Raft scenario: what each client invoked, the response,
+//! and both times. Also converts it into input for the linearizability checker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_checkers::linearizable::Span;
 use quorate_checkers::linearizable::claims::{
-    ClaimAnswer, Claims, ClaimsStep, Holding, Life, ReleaseAnswer,
+    ClaimResponse, Claims, ClaimsStep, NodeIncarnation, Ownership, ReleaseResponse,
 };
 use quorate_checkers::linearizable::register::RegisterStep;
 
-/// Microseconds since the simulation began; the same clock for all nodes.
+/// Microseconds of simulated time since the start of the run. All nodes share this clock.
 pub type Micros = u64;
 
-/// Something that clients read and write.
+/// An item of cluster state that clients read and write, identified by number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Object {
     Setting(u32),
     Retained(u32),
-    /// A filter and the node that subscribes to it; its value is the
-    /// incarnation that holds the route.
+    /// A topic filter and the node that subscribes to it. Its value is the incarnation that added
+    /// the route.
     Route(u32, u64),
+    /// The ownership record of an MQTT client ID.
     Client(u32),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// `None` removes. Values are numbers that are used once in a run.
+    /// Sets the object, or removes it if the value is `None`. Values of settings and retained
+    /// messages are unique within a run.
     Write(Object, Option<u64>),
+    /// A linearizable read.
     Read(Object),
-    /// A read that may be old; only its revision is held against it.
+    /// A local read that may be stale. It is checked only against the revision that it reports.
     ReadStale(Object),
-    Claim {
-        client: u32,
-        expected: Option<u64>,
-    },
-    Release {
-        client: u32,
-        epoch: u64,
-    },
-    /// A node tells the cluster that this life of it has begun.
-    Announce,
+    /// Takes ownership of a client ID if its current epoch equals `expected`.
+    Claim { client: u32, expected: Option<u64> },
+    /// Gives up ownership of a client ID that was claimed at `epoch`.
+    Release { client: u32, epoch: u64 },
+    /// Registers the node's new incarnation, which expires the routes and claims of earlier ones.
+    MemberUp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Answer {
+pub enum Response {
     Done,
     Value(Option<u64>),
-    Holder(Option<Holding>),
+    Owner(Option<Ownership>),
+    /// The claim succeeded with this epoch.
     Claimed(u64),
-    /// The claim is held under another epoch.
-    Lost(Option<u64>),
+    /// The expected epoch did not match. Contains the current epoch, if the ID has an owner.
+    ClaimLost(Option<u64>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// Still waiting, or its node died while it waited.
+    /// Still in flight, or its node died before the response arrived.
     Pending,
-    Answered {
+    Acknowledged {
         at: Micros,
         revision: u64,
-        answer: Answer,
+        response: Response,
     },
-    /// Certainly without effect.
+    /// Failed and definitely had no effect.
     Failed { at: Micros },
-    /// The client gave up; it may take effect yet.
+    /// Failed or timed out, but may have taken effect or may still do so.
     Unknown { at: Micros },
 }
 
 #[derive(Debug, Clone)]
 pub struct Operation {
-    pub life: Life,
-    pub invoked: Micros,
+    /// The node and incarnation that issued the operation.
+    pub process: NodeIncarnation,
+    pub invoked_at: Micros,
     pub action: Action,
     pub outcome: Outcome,
 }
 
-/// Names an operation of a [`History`].
+/// Index of an operation in a [`History`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub usize);
 
@@ -84,10 +86,15 @@ pub struct History {
 }
 
 impl History {
-    pub fn invoke(&mut self, life: Life, invoked: Micros, action: Action) -> OperationId {
+    pub fn invoke(
+        &mut self,
+        process: NodeIncarnation,
+        invoked_at: Micros,
+        action: Action,
+    ) -> OperationId {
         self.operations.push(Operation {
-            life,
-            invoked,
+            process,
+            invoked_at,
             action,
             outcome: Outcome::Pending,
         });
@@ -99,7 +106,7 @@ impl History {
         assert_eq!(
             operation.outcome,
             Outcome::Pending,
-            "{id:?} is answered twice"
+            "{id:?} completed twice"
         );
         operation.outcome = outcome;
     }
@@ -112,7 +119,7 @@ impl History {
         &self.operations[id.0]
     }
 
-    /// Everything that a client named.
+    /// Returns every object that an operation referred to.
     pub fn objects(&self) -> BTreeSet<Object> {
         let operations = self.operations.iter();
         operations
@@ -120,68 +127,69 @@ impl History {
             .collect()
     }
 
-    /// The registers that were read or written, each with its spans.
+    /// Groups reads and writes by object, as spans for the register model.
     pub fn registers(&self) -> BTreeMap<Object, Vec<Span<RegisterStep>>> {
         let mut registers: BTreeMap<Object, Vec<Span<RegisterStep>>> = BTreeMap::new();
         for operation in &self.operations {
             if let Some((object, step)) = register_step(operation)
-                && let Some(span) = span(operation, step)
+                && let Some(span) = to_span(operation, step)
             {
                 registers.entry(object).or_default().push(span);
             }
         }
         for (object, spans) in &mut registers {
             if let Object::Route(_, node) = object {
-                spans.extend(self.announcements(*node).filter_map(|operation| {
-                    span(operation, RegisterStep::Expire(operation.life.incarnation))
+                spans.extend(self.member_up_operations(*node).filter_map(|operation| {
+                    to_span(
+                        operation,
+                        RegisterStep::Expire(operation.process.incarnation),
+                    )
                 }));
             }
-            drop_unseen_writes(spans);
+            drop_unobserved_writes(spans);
         }
         registers
     }
 
-    /// The claims of each client id, with the epochs that were granted.
+    /// Groups ownership operations by client ID, each with a model that knows the granted epochs.
     pub fn claims(&self) -> BTreeMap<u32, (Claims, Vec<Span<ClaimsStep>>)> {
         let mut claims: BTreeMap<u32, (Claims, Vec<Span<ClaimsStep>>)> = BTreeMap::new();
         for operation in &self.operations {
             let Some((client, step)) = claims_step(operation) else {
                 continue;
             };
-            let (specification, spans) = claims.entry(client).or_default();
-            if let Outcome::Answered {
-                answer: Answer::Claimed(epoch),
+            let (model, spans) = claims.entry(client).or_default();
+            if let Outcome::Acknowledged {
+                response: Response::Claimed(epoch),
                 ..
             } = operation.outcome
             {
-                specification.granted.insert(epoch);
+                model.granted.insert(epoch);
             }
-            spans.extend(span(operation, step));
+            spans.extend(to_span(operation, step));
         }
-        // Only a node that claimed the client can lose it with a life. An
-        // announcement without an answer would double the search.
+        // A new incarnation expires only the claims of its own node, so include `MemberUp` only for
+        // nodes that claimed this client ID. Each unacknowledged one doubles the search space.
         let mut claimants: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
         for operation in &self.operations {
             if let Action::Claim { client, .. } = operation.action {
                 let claimants = claimants.entry(client).or_default();
-                claimants.insert(operation.life.node);
+                claimants.insert(operation.process.node);
             }
         }
         for (client, (_, spans)) in &mut claims {
             for node in claimants.get(client).into_iter().flatten() {
-                spans.extend(
-                    self.announcements(*node).filter_map(|operation| {
-                        span(operation, ClaimsStep::Announce(operation.life))
-                    }),
-                );
+                spans.extend(self.member_up_operations(*node).filter_map(|operation| {
+                    to_span(operation, ClaimsStep::Register(operation.process))
+                }));
             }
         }
         claims
     }
 
-    fn announcements(&self, node: u64) -> impl Iterator<Item = &Operation> {
+    fn member_up_operations(&self, node: u64) -> impl Iterator<Item = &Operation> {
         self.operations.iter().filter(move |operation| {
-            operation.action == Action::Announce && operation.life.node == node
+            operation.action == Action::MemberUp && operation.process.node == node
         })
     }
 }
@@ -193,7 +201,7 @@ impl Action {
             Self::Claim { client, .. } | Self::Release { client, .. } => {
                 Some(Object::Client(client))
             }
-            Self::Announce => None,
+            Self::MemberUp => None,
         }
     }
 }
@@ -203,27 +211,29 @@ impl Operation {
         matches!(self.action, Action::Read(_) | Action::ReadStale(_))
     }
 
-    pub fn answered(&self) -> Option<(Micros, u64, Answer)> {
+    /// Returns the completion time, revision and response, if the operation was acknowledged.
+    pub fn acknowledged(&self) -> Option<(Micros, u64, Response)> {
         match self.outcome {
-            Outcome::Answered {
+            Outcome::Acknowledged {
                 at,
                 revision,
-                answer,
-            } => Some((at, revision, answer)),
+                response,
+            } => Some((at, revision, response)),
             Outcome::Pending | Outcome::Failed { .. } | Outcome::Unknown { .. } => None,
         }
     }
 }
 
-/// When the operation may have taken effect; nothing for one without effect.
-fn span<S>(operation: &Operation, step: S) -> Option<Span<S>> {
+/// Returns the interval in which the operation may have taken effect, or `None` if it definitely
+/// failed.
+fn to_span<S>(operation: &Operation, step: S) -> Option<Span<S>> {
     let completed = match operation.outcome {
         Outcome::Failed { .. } => return None,
-        Outcome::Answered { at, .. } => Some(at),
+        Outcome::Acknowledged { at, .. } => Some(at),
         Outcome::Pending | Outcome::Unknown { .. } => None,
     };
     Some(Span {
-        invoked: operation.invoked,
+        invoked: operation.invoked_at,
         completed,
         step,
     })
@@ -232,56 +242,55 @@ fn span<S>(operation: &Operation, step: S) -> Option<Span<S>> {
 fn register_step(operation: &Operation) -> Option<(Object, RegisterStep)> {
     match operation.action {
         Action::Write(object, value) => Some((object, RegisterStep::Write(value))),
-        Action::Read(object) => match operation.answered() {
-            Some((_, _, Answer::Value(value))) => Some((object, RegisterStep::Read(value))),
+        Action::Read(object) => match operation.acknowledged() {
+            Some((_, _, Response::Value(value))) => Some((object, RegisterStep::Read(value))),
             _ => None,
         },
-        Action::ReadStale(_) | Action::Claim { .. } | Action::Release { .. } | Action::Announce => {
+        Action::ReadStale(_) | Action::Claim { .. } | Action::Release { .. } | Action::MemberUp => {
             None
         }
     }
 }
 
 fn claims_step(operation: &Operation) -> Option<(u32, ClaimsStep)> {
-    let answer = operation.answered().map(|(_, _, answer)| answer);
+    let response = operation.acknowledged().map(|(_, _, response)| response);
     match operation.action {
         Action::Claim { client, expected } => Some((
             client,
             ClaimsStep::Claim {
-                life: operation.life,
+                owner: operation.process,
                 expected,
-                answer: answer.and_then(|answer| match answer {
-                    Answer::Claimed(epoch) => Some(ClaimAnswer::Granted(epoch)),
-                    Answer::Lost(current) => Some(ClaimAnswer::Lost(current)),
-                    Answer::Done | Answer::Value(_) | Answer::Holder(_) => None,
+                response: response.and_then(|response| match response {
+                    Response::Claimed(epoch) => Some(ClaimResponse::Granted(epoch)),
+                    Response::ClaimLost(current) => Some(ClaimResponse::Conflict(current)),
+                    Response::Done | Response::Value(_) | Response::Owner(_) => None,
                 }),
             },
         )),
         Action::Release { client, epoch } => Some((
             client,
             ClaimsStep::Release {
-                node: operation.life.node,
+                node: operation.process.node,
                 epoch,
-                answer: answer.and_then(|answer| match answer {
-                    Answer::Done => Some(ReleaseAnswer::Released),
-                    Answer::Lost(current) => Some(ReleaseAnswer::Lost(current)),
-                    Answer::Claimed(_) | Answer::Value(_) | Answer::Holder(_) => None,
+                response: response.and_then(|response| match response {
+                    Response::Done => Some(ReleaseResponse::Released),
+                    Response::ClaimLost(current) => Some(ReleaseResponse::Conflict(current)),
+                    Response::Claimed(_) | Response::Value(_) | Response::Owner(_) => None,
                 }),
             },
         )),
-        Action::Read(Object::Client(client)) => match answer {
-            Some(Answer::Holder(holding)) => Some((client, ClaimsStep::Read(holding))),
+        Action::Read(Object::Client(client)) => match response {
+            Some(Response::Owner(holding)) => Some((client, ClaimsStep::Read(holding))),
             _ => None,
         },
-        Action::Write(..) | Action::Read(_) | Action::ReadStale(_) | Action::Announce => None,
+        Action::Write(..) | Action::Read(_) | Action::ReadStale(_) | Action::MemberUp => None,
     }
 }
 
-/// A write that was never answered and whose value nobody read explains
-/// nothing: without it every order that holds still holds. Each one kept would
-/// double the search.
-fn drop_unseen_writes(spans: &mut Vec<Span<RegisterStep>>) {
-    let seen: BTreeSet<Option<u64>> = spans
+/// Drops unacknowledged writes whose value was never read. They cannot affect whether the history
+/// is linearizable, and each one doubles the search space.
+fn drop_unobserved_writes(spans: &mut Vec<Span<RegisterStep>>) {
+    let read_values: BTreeSet<Option<u64>> = spans
         .iter()
         .filter_map(|span| match span.step {
             RegisterStep::Read(value) => Some(value),
@@ -289,7 +298,7 @@ fn drop_unseen_writes(spans: &mut Vec<Span<RegisterStep>>) {
         })
         .collect();
     spans.retain(|span| match span.step {
-        RegisterStep::Write(value) => span.completed.is_some() || seen.contains(&value),
+        RegisterStep::Write(value) => span.completed.is_some() || read_values.contains(&value),
         RegisterStep::Read(_) | RegisterStep::Expire(_) => true,
     });
 }

@@ -1,74 +1,80 @@
-//! The agreed history of every object, as the entries' changes tell it.
+//! The committed value of every workload object at each revision, built from applied Raft entries.
+//! Checkers use it as the reference for what a read should return.
 //!
-//! The first node that applies a revision writes it; that all others agree is
-//! what the invariants on chains and digests are for.
+//! The first node to apply a revision records it. Separate invariants check that all other nodes
+//! agree.
 
 use std::collections::BTreeMap;
 
-use crate::event::Step;
+use crate::event::StateSummary;
 use crate::history::Object;
-use crate::names::{self, Effect};
-use quorate_checkers::linearizable::claims::Holding;
+use crate::object_names::{self, Effect};
+use quorate_checkers::linearizable::claims::Ownership;
 
 #[derive(Debug, Default)]
 pub struct Journal {
-    last: Option<u64>,
+    last_revision: Option<u64>,
+    /// The `(revision, value)` changes of each object, in revision order.
     registers: BTreeMap<Object, Vec<(u64, Option<u64>)>>,
-    holders: BTreeMap<u32, Vec<(u64, Option<Holding>)>>,
+    /// The `(revision, owner)` changes of each client ID, in revision order.
+    owners: BTreeMap<u32, Vec<(u64, Option<Ownership>)>>,
 }
 
 impl Journal {
-    /// Takes note of an applied revision; `true` if it is news.
-    pub fn record(&mut self, step: &Step) -> bool {
-        if self.last.is_some_and(|last| step.revision <= last) {
+    /// Records an applied revision. Returns `false` if it was already recorded.
+    pub fn record(&mut self, summary: &StateSummary) -> bool {
+        if self
+            .last_revision
+            .is_some_and(|last| summary.revision <= last)
+        {
             return false;
         }
-        self.last = Some(step.revision);
-        for effect in step.changes.iter().filter_map(names::effect) {
+        self.last_revision = Some(summary.revision);
+        for effect in summary.changes.iter().filter_map(object_names::effect_of) {
             match effect {
-                Effect::Set(object, value) => self.set(step.revision, object, value),
-                Effect::RoutesDropped(node) => self.drop_routes(step.revision, node),
+                Effect::Set(object, value) => self.set(summary.revision, object, value),
+                Effect::RoutesDropped(node) => self.drop_routes(summary.revision, node),
             }
         }
-        for (client, holding) in &step.holders {
-            let holders = self.holders.entry(*client).or_default();
-            if holders.last().and_then(|(_, holding)| *holding) != *holding {
-                holders.push((step.revision, *holding));
+        for (client, owner) in &summary.owners {
+            let owners = self.owners.entry(*client).or_default();
+            if owners.last().and_then(|(_, owner)| *owner) != *owner {
+                owners.push((summary.revision, *owner));
             }
         }
         true
     }
 
-    pub fn last(&self) -> Option<u64> {
-        self.last
+    pub fn last_revision(&self) -> Option<u64> {
+        self.last_revision
     }
 
     /// The value after all entries up to and including `revision`.
     pub fn value_at(&self, object: Object, revision: u64) -> Option<u64> {
-        last_until(self.registers.get(&object)?, revision)
+        value_as_of(self.registers.get(&object)?, revision)
     }
 
-    pub fn holder_at(&self, client: u32, revision: u64) -> Option<Holding> {
-        last_until(self.holders.get(&client)?, revision)
+    pub fn owner_at(&self, client: u32, revision: u64) -> Option<Ownership> {
+        value_as_of(self.owners.get(&client)?, revision)
     }
 
-    /// All that was ever set, in order of revision.
+    /// Returns every object with its changes, in revision order.
     pub fn registers(&self) -> impl Iterator<Item = (Object, &[(u64, Option<u64>)])> {
         self.registers
             .iter()
             .map(|(object, writes)| (*object, writes.as_slice()))
     }
 
-    /// Whether `object` became `value` by this very entry.
+    /// Whether the entry at `revision` set `object` to `value`.
     pub fn was_set_at(&self, object: Object, value: Option<u64>, revision: u64) -> bool {
         let writes = self.registers.get(&object).map_or(&[][..], Vec::as_slice);
         writes.contains(&(revision, value))
     }
 
-    /// Whether the object became `value` by an entry before this one.
+    /// Whether an entry before `revision` set `object` to `value`.
     pub fn was_set_before(&self, object: Object, value: u64, revision: u64) -> bool {
         let mut writes = self.registers.get(&object).into_iter().flatten();
-        writes.any(|(at, written)| *at < revision && *written == Some(value))
+        writes.any(|(changed_at, written)| *changed_at < revision && *written == Some(value))
     }
 
     fn set(&mut self, revision: u64, object: Object, value: Option<u64>) {
@@ -84,7 +90,7 @@ impl Journal {
             .iter()
             .filter(|(object, writes)| {
                 matches!(object, Object::Route(_, owner) if *owner == node)
-                    && last_until(writes, revision).is_some()
+                    && value_as_of(writes, revision).is_some()
             })
             .map(|(object, _)| *object)
             .collect();
@@ -94,7 +100,7 @@ impl Journal {
     }
 }
 
-fn last_until<T: Copy>(changes: &[(u64, Option<T>)], revision: u64) -> Option<T> {
-    let upto = changes.partition_point(|(at, _)| *at <= revision);
-    changes[..upto].last().and_then(|(_, value)| *value)
+fn value_as_of<T: Copy>(changes: &[(u64, Option<T>)], revision: u64) -> Option<T> {
+    let end = changes.partition_point(|(changed_at, _)| *changed_at <= revision);
+    changes[..end].last().and_then(|(_, value)| *value)
 }

@@ -1,49 +1,57 @@
-//! The real openraft and the real core on a simulated network, disk and clock:
-//! one seed, one story, byte for byte the same each time.
+//! Deterministic simulator for Quorate. It runs production code on a simulated network, disk and
+//! clock, injects faults and checks invariants. The same seed always produces the same run.
+//!
+//! | Scenario | Flag | What runs |
+//! | --- | --- | --- |
+//! | Raft | none | Bare Raft cores with a read/write workload, over a minimal datagram transport. |
+//! | membership | `--tier` | Complete core nodes that join, leave and move, over the real QUIC transport. |
+//! | full cluster | `--mesh` | Cores and replicants with their brokers, and MQTT clients. |
+//! | bootstrap | tests only | The state machine by which new cores agree to form one cluster. |
+//!
+//! The last three each have a submodule. The Raft scenario is at the top level:
 //!
 //! ```text
-//! seed -> schedule -> cluster: steps turmoil, applies faults ------+
-//!                        |                                         |
-//!                      nodes: core, workload -> events -> oracle: trace, history,
-//!                      on disk, network, clock                    invariants
-//!                                                                  |
-//!                               runner: shortest story <-----------+
+//! seed -> plan -> cluster: steps turmoil, applies faults
+//!                    |
+//!                  node: core, workload -> event -> oracle: trace, history, journal,
+//!                                                     |     invariants, checkers
+//!                  runner: shrinks failing plans <----+
 //! ```
 //!
-//! That is the core alone, over messages. [`tier`] runs whole core nodes, with
-//! the real transport and the protocols of joining and leaving.
-#![allow(unexpected_cfgs)] // `tokio_unstable` is set by RUSTFLAGS, which the lint cannot know
+//! The scenarios share `simulation` (turmoil setup), `runtime` (task context), `fault`, `clock`,
+//! `cpu`, `disk`, `process_disk`, `machine_storage` and `runner`.
+#![allow(unexpected_cfgs)] // `tokio_unstable` is set through RUSTFLAGS, unknown to the lint
 
 #[cfg(not(any(tokio_unstable, doc, doctest)))]
 compile_error!(
-    "the simulator needs RUSTFLAGS=\"--cfg tokio_unstable\", as .cargo/config.toml sets it: \
-     only then turmoil can seed tokio's select!"
+    "the simulator needs RUSTFLAGS=\"--cfg tokio_unstable\", as set in .cargo/config.toml, \
+     so that turmoil can seed tokio's select!"
 );
+pub mod bootstrap;
 pub mod checkers;
 pub mod clock;
 pub mod cluster;
+pub mod coverage;
+pub mod cpu;
 pub mod disk;
-pub mod drive;
 pub mod event;
 pub mod fault;
-pub mod first_starts;
 pub mod history;
 pub mod invariants;
 pub mod journal;
+pub mod machine_storage;
 pub mod mesh;
-pub mod names;
 pub mod network;
 pub mod node;
+pub mod object_names;
 pub mod observer;
 pub mod oracle;
 mod panics;
-pub mod plan_text;
+pub mod plan;
+pub mod plan_file;
 pub mod process_disk;
-pub mod processor;
-pub mod reach;
 pub mod runner;
 pub mod runtime;
-pub mod schedule;
 pub mod simulation;
 pub mod tier;
 pub mod trace;

@@ -1,7 +1,7 @@
-//! `cargo run -p quorate-sim -- --seeds 1..300`: runs simulated clusters and
-//! prints the shortest story of every failure.
+//! Command line of the simulator. `cargo run -p quorate-sim -- --seeds 1..300` runs one simulated
+//! cluster per seed, and prints a shrunk plan and a timeline for each failure.
 
-#![allow(clippy::print_stdout)] // a command line tool speaks through it
+#![allow(clippy::print_stdout)] // reports go to stdout
 
 mod mesh_report;
 mod tier_report;
@@ -15,47 +15,49 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use quorate_model::mutant::ActiveMutant;
-use quorate_sim::cluster::Outcome;
+use quorate_sim::cluster::RunOutcome;
+use quorate_sim::coverage::Coverage;
 use quorate_sim::oracle::Violation;
-use quorate_sim::reach::Reach;
-use quorate_sim::schedule::Plan;
-use quorate_sim::{plan_text, runner};
+use quorate_sim::plan::Plan;
+use quorate_sim::{plan_file, runner};
 
-/// Simulated clusters under faults, one for each seed.
+/// Run deterministic cluster simulations with fault injection, one per seed. By default, simulates
+/// the Raft cores alone.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// The first and the last seed, like 1..300; or a single one.
+    /// An inclusive range of seeds, such as 1..300, or a single seed.
     #[arg(long, default_value = "1..300", value_parser = parse_seeds)]
     seeds: RangeInclusive<u64>,
-    /// Run whole core nodes that join, leave and move, over the real transport.
+    /// Run the core membership simulation: nodes join, leave and move, over the real transport.
     #[arg(long, conflicts_with = "plan")]
     tier: bool,
-    /// With --tier: nodes that start for the first time, and find each other.
+    /// With --tier: simulate bootstrap, in which new nodes discover each other and form a cluster.
     #[arg(long, requires = "tier")]
     first_starts: bool,
-    /// Run whole nodes of both tiers, with their brokers and MQTT clients.
+    /// Run the full-cluster simulation: cores, replicants, brokers and MQTT clients.
     #[arg(long, conflicts_with_all = ["tier", "plan"])]
     mesh: bool,
-    /// Measure how far so many replicants are behind while 10,000 routes are added a second,
-    /// each node with a processor of its own. Checks nothing.
+    /// Measure replication lag for these numbers of replicants while 10,000 routes are added per
+    /// second, with one simulated CPU per node. Checks no invariants.
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["tier", "mesh", "plan"])]
     feed_lag: Vec<u64>,
-    /// Run the plan in this file, as a failure prints it, instead of any seed.
+    /// Run the plan in this file, in the format printed after a failure, instead of seeds.
     #[arg(long)]
     plan: Option<PathBuf>,
-    /// Plant a bug; a release build has none.
+    /// Enable the deliberate bug with this name (debug builds only).
     #[arg(long)]
     mutant: Option<String>,
-    /// Print the figures of every run; for a single seed also its plan and story.
+    /// Print statistics for every run; for a single seed, also its plan and timeline.
     #[arg(long)]
     verbose: bool,
-    /// Runs at the same time, a thread each.
+    /// Number of runs to execute in parallel, one thread each.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Go on after a failure.
+    /// Continue after a failure.
     #[arg(long)]
     keep_going: bool,
-    /// Print what the nodes log, like debug or quorate_replicant=debug. Of use with a single seed.
+    /// Print node logs that match this filter, such as debug or quorate_replicant=debug. Most
+    /// useful with a single seed.
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
 }
@@ -65,11 +67,11 @@ struct Totals {
     runs: u64,
     failures: u64,
     operations: usize,
-    answered: usize,
+    acknowledged: usize,
     entries: u64,
     simulated: Duration,
     slowest_recovery: Duration,
-    reach: Reach,
+    coverage: Coverage,
 }
 
 fn main() -> Result<ExitCode> {
@@ -82,64 +84,65 @@ fn main() -> Result<ExitCode> {
             .init();
     }
     if !arguments.feed_lag.is_empty() {
-        return Ok(mesh_report::tell_feed_lag(&arguments.feed_lag));
+        return Ok(mesh_report::report_feed_lag(&arguments.feed_lag));
     }
-    let planted = match &arguments.mutant {
-        Some(name) => ActiveMutant::named(name).map_err(anyhow::Error::msg)?,
-        None => ActiveMutant::NOTHING,
+    let mutant = match &arguments.mutant {
+        Some(name) => ActiveMutant::from_name(name).map_err(anyhow::Error::msg)?,
+        None => ActiveMutant::NONE,
     };
     if arguments.tier {
-        return Ok(tier_report::run(&arguments, planted));
+        return Ok(tier_report::run(&arguments, mutant));
     }
     if arguments.mesh {
-        return Ok(mesh_report::run(&arguments, planted));
+        return Ok(mesh_report::run(&arguments, mutant));
     }
     if let Some(path) = &arguments.plan {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("cannot read `{}`", path.display()))?;
-        let plan =
-            plan_text::parse(&text).with_context(|| format!("`{}` is no plan", path.display()))?;
-        return Ok(tell_story(&plan, planted));
+        let plan = plan_file::parse(&text)
+            .with_context(|| format!("`{}` is not a valid plan file", path.display()))?;
+        return Ok(run_verbose(&plan, mutant));
     }
-    let is_single = arguments.seeds.start() == arguments.seeds.end();
-    if is_single && arguments.verbose {
-        return Ok(tell_story(&Plan::new(*arguments.seeds.start()), planted));
+    let is_single_seed = arguments.seeds.start() == arguments.seeds.end();
+    if is_single_seed && arguments.verbose {
+        return Ok(run_verbose(&Plan::new(*arguments.seeds.start()), mutant));
     }
-    let began = Instant::now();
+    let start = Instant::now();
     let mut totals = Totals::default();
     runner::run_seeds(
         arguments.seeds.clone(),
         arguments.jobs.max(1),
-        planted,
+        mutant,
         |seed, outcome| {
             totals.add(&outcome);
             if arguments.verbose {
                 print_outcome(seed, &outcome);
             }
             if let Some(violation) = &outcome.violation {
-                tell_failure(seed, &outcome, violation, planted);
+                report_failure(seed, &outcome, violation, mutant);
             }
             outcome.violation.is_none() || arguments.keep_going
         },
     );
-    totals.print(began.elapsed());
+    totals.print(start.elapsed());
     Ok(exit_code(totals.failures))
 }
 
-/// For what nodes log.
+/// Timestamps node logs with simulated time.
 struct SimulatedTime;
 
 impl tracing_subscriber::fmt::time::FormatTime for SimulatedTime {
-    fn format_time(&self, to: &mut tracing_subscriber::fmt::format::Writer<'_>) -> fmt::Result {
+    fn format_time(&self, writer: &mut tracing_subscriber::fmt::format::Writer<'_>) -> fmt::Result {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-        write!(to, "{:>8.3}", elapsed.as_secs_f64())
+        write!(writer, "{:>8.3}", elapsed.as_secs_f64())
     }
 }
 
-fn tell_story(plan: &Plan, planted: ActiveMutant) -> ExitCode {
-    let outcome = runner::run(plan, planted, true);
+/// Runs one plan and prints it with its timeline and outcome.
+fn run_verbose(plan: &Plan, mutant: ActiveMutant) -> ExitCode {
+    let outcome = runner::run(plan, mutant, true);
     print!("{plan}");
-    outcome.story.iter().for_each(|line| println!("{line}"));
+    outcome.timeline.iter().for_each(|line| println!("{line}"));
     print_outcome(plan.seed, &outcome);
     exit_code(u64::from(outcome.violation.is_some()))
 }
@@ -152,17 +155,18 @@ fn exit_code(failures: u64) -> ExitCode {
     }
 }
 
-fn print_outcome(seed: u64, outcome: &Outcome) {
+fn print_outcome(seed: u64, outcome: &RunOutcome) {
     let recovery = outcome.recovery.map_or_else(
         || "did not recover".to_owned(),
         |recovery| format!("recovered in {:.2} s", recovery.as_secs_f64()),
     );
     println!(
-        "seed {seed}: trace {:016x}, {} events, {} operations, {} answered, {} entries, {:.1} s, {recovery}",
-        outcome.trace,
-        outcome.events,
+        "seed {seed}: trace {:016x}, {} events, {} operations, {} acknowledged, {} entries, \
+         {:.1} s, {recovery}",
+        outcome.trace_hash,
+        outcome.event_count,
         outcome.operations,
-        outcome.answered,
+        outcome.acknowledged,
         outcome.entries,
         outcome.simulated.as_secs_f64(),
     );
@@ -176,60 +180,60 @@ fn print_outcome(seed: u64, outcome: &Outcome) {
     }
 }
 
-fn tell_failure(seed: u64, outcome: &Outcome, violation: &Violation, planted: ActiveMutant) {
+fn report_failure(seed: u64, outcome: &RunOutcome, violation: &Violation, mutant: ActiveMutant) {
     println!("FAILED");
     print_outcome(seed, outcome);
-    println!("the shortest story that fails:");
-    let (plan, outcome) = runner::shorten(&Plan::new(seed), violation.invariant, planted);
+    println!("smallest plan found that still fails:");
+    let (plan, outcome) = runner::shrink(&Plan::new(seed), violation.invariant, mutant);
     print!("{plan}");
-    outcome.story.iter().for_each(|line| println!("{line}"));
+    outcome.timeline.iter().for_each(|line| println!("{line}"));
     print_outcome(seed, &outcome);
-    println!("its plan, to be kept in testing/sim/corpus:");
-    print!("{}", plan_text::write(&plan));
+    println!("plan file, to add to testing/sim/corpus:");
+    print!("{}", plan_file::serialize(&plan));
 }
 
 impl Totals {
-    fn add(&mut self, outcome: &Outcome) {
+    fn add(&mut self, outcome: &RunOutcome) {
         self.runs += 1;
         self.failures += u64::from(outcome.violation.is_some());
         self.operations += outcome.operations;
-        self.answered += outcome.answered;
+        self.acknowledged += outcome.acknowledged;
         self.entries += outcome.entries;
         self.simulated += outcome.simulated;
-        self.reach += outcome.reach;
+        self.coverage += outcome.coverage;
         self.slowest_recovery = self
             .slowest_recovery
             .max(outcome.recovery.unwrap_or_default());
     }
 
-    fn print(&self, took: Duration) {
+    fn print(&self, elapsed: Duration) {
         println!(
-            "{} runs, {} failed; {} operations ({} answered), {} entries, {:.0} s simulated; \
-             slowest recovery {:.2} s; {:.0} runs a minute",
+            "{} runs, {} failed; {} operations ({} acknowledged), {} entries, {:.0} s simulated; \
+             slowest recovery {:.2} s; {:.0} runs per minute",
             self.runs,
             self.failures,
             self.operations,
-            self.answered,
+            self.acknowledged,
             self.entries,
             self.simulated.as_secs_f64(),
             self.slowest_recovery.as_secs_f64(),
-            self.runs as f64 / took.as_secs_f64() * 60.0,
+            self.runs as f64 / elapsed.as_secs_f64() * 60.0,
         );
-        println!("reached: {}", self.reach);
+        println!("coverage: {}", self.coverage);
     }
 }
 
 fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>> {
-    let number = |text: &str| {
+    let parse_seed = |text: &str| {
         text.parse::<u64>()
-            .with_context(|| format!("`{text}` is no seed"))
+            .with_context(|| format!("`{text}` is not a valid seed"))
     };
     let seeds = match text.split_once("..") {
-        Some((first, last)) => number(first)?..=number(last.trim_start_matches('='))?,
-        None => number(text)?..=number(text)?,
+        Some((first, last)) => parse_seed(first)?..=parse_seed(last.trim_start_matches('='))?,
+        None => parse_seed(text)?..=parse_seed(text)?,
     };
     if seeds.is_empty() {
-        bail!("`{text}` names no seed");
+        bail!("seed range `{text}` is empty");
     }
     Ok(seeds)
 }

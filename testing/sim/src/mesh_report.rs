@@ -1,65 +1,69 @@
-//! Mesh runs on the command line.
+//! Command-line driver for the full-cluster simulation (`--mesh`) and the feed lag benchmark
+//! (`--feed-lag`). Runs a range of seeds, shrinks each failing plan and prints the totals.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quorate_model::mutant::ActiveMutant;
 use quorate_sim::mesh::cluster::MeshOutcome;
+use quorate_sim::mesh::coverage::MeshCoverage;
 use quorate_sim::mesh::feed_lag;
 use quorate_sim::mesh::plan::MeshPlan;
-use quorate_sim::mesh::reach::MeshReach;
 use quorate_sim::oracle::Violation;
 use quorate_sim::runner;
 
 use crate::{Arguments, exit_code};
 
-/// A second.
-const MEASURED_CHANGES: u64 = 10_000;
+/// Rate at which the feed lag benchmark adds routes.
+const ROUTES_PER_SECOND: u64 = 10_000;
 
+/// Statistics accumulated over all runs.
 #[derive(Debug, Default)]
 struct Totals {
     runs: u64,
     failures: u64,
     simulated: Duration,
-    slowest: Duration,
-    reach: MeshReach,
+    max_settle_time: Duration,
+    coverage: MeshCoverage,
 }
 
-pub(crate) fn run(arguments: &Arguments, planted: ActiveMutant) -> ExitCode {
+/// Runs the requested seeds with `mutant` (an injected bug, if any) enabled.
+pub(crate) fn run(arguments: &Arguments, mutant: ActiveMutant) -> ExitCode {
     let (first, last) = (*arguments.seeds.start(), *arguments.seeds.end());
     if first == last && arguments.verbose {
         let plan = MeshPlan::new(first);
-        let outcome = runner::run_mesh(&plan, planted, true);
-        print_story(&plan, &outcome);
+        let outcome = runner::run_full_cluster(&plan, mutant, true);
+        print_full_run(&plan, &outcome);
         return exit_code(u64::from(outcome.violation.is_some()));
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut totals = Totals::default();
     let seeds = first..=last;
-    runner::run_mesh_seeds(seeds, arguments.jobs.max(1), planted, |seed, outcome| {
+    runner::run_full_cluster_seeds(seeds, arguments.jobs.max(1), mutant, |seed, outcome| {
         totals.add(&outcome);
         if arguments.verbose {
             print_outcome(seed, &outcome);
         }
         if let Some(violation) = &outcome.violation {
-            tell_failure(seed, &outcome, violation, planted);
+            report_failure(seed, &outcome, violation, mutant);
         }
         outcome.violation.is_none() || arguments.keep_going
     });
-    totals.print(began.elapsed());
+    totals.print(started_at.elapsed());
     exit_code(totals.failures)
 }
 
-pub(crate) fn tell_feed_lag(sizes: &[u64]) -> ExitCode {
+/// Runs the feed lag benchmark for each cluster size and prints one row per size.
+pub(crate) fn report_feed_lag(replicant_counts: &[u64]) -> ExitCode {
     println!(
-        "replicants, changes a second, lag p50 and p99, time a change of the leader and of each \
-         other core, busiest node"
+        "replicants, changes/s, lag p50, lag p99, leader CPU per change, follower CPU per \
+         change, peak node utilisation"
     );
-    for replicants in sizes {
-        let lag = match feed_lag::measure(*replicants, MEASURED_CHANGES, ActiveMutant::NOTHING) {
+    for replicants in replicant_counts {
+        let lag = match feed_lag::measure(*replicants, ROUTES_PER_SECOND, ActiveMutant::NONE) {
             Ok(lag) => lag,
-            Err(why) => {
-                println!("{replicants} replicants could not be measured: {why}");
+            Err(error) => {
+                println!("feed lag benchmark with {replicants} replicants failed: {error}");
                 return ExitCode::FAILURE;
             }
         };
@@ -68,44 +72,46 @@ pub(crate) fn tell_feed_lag(sizes: &[u64]) -> ExitCode {
             lag.changes_per_second,
             lag.percentile(50).as_millis(),
             lag.percentile(99).as_millis(),
-            lag.leader_time.as_secs_f64() * 1e6,
-            lag.core_time.as_secs_f64() * 1e6,
-            lag.busiest * 100.0,
+            lag.leader_cpu_time.as_secs_f64() * 1e6,
+            lag.follower_cpu_time.as_secs_f64() * 1e6,
+            lag.peak_utilisation * 100.0,
         );
     }
     ExitCode::SUCCESS
 }
 
-fn tell_failure(seed: u64, outcome: &MeshOutcome, violation: &Violation, planted: ActiveMutant) {
+/// Prints a failed run, then the smallest plan found that violates the same invariant.
+fn report_failure(seed: u64, outcome: &MeshOutcome, violation: &Violation, mutant: ActiveMutant) {
     println!("FAILED");
     print_outcome(seed, outcome);
-    println!("the shortest story that fails:");
-    let (plan, outcome) = runner::shorten_mesh(&MeshPlan::new(seed), violation.invariant, planted);
-    print_story(&plan, &outcome);
+    println!("minimal failing run:");
+    let (plan, outcome) =
+        runner::shrink_full_cluster(&MeshPlan::new(seed), violation.invariant, mutant);
+    print_full_run(&plan, &outcome);
 }
 
-fn print_story(plan: &MeshPlan, outcome: &MeshOutcome) {
+fn print_full_run(plan: &MeshPlan, outcome: &MeshOutcome) {
     print!("{plan}");
-    outcome.story.iter().for_each(|line| println!("{line}"));
+    outcome.event_log.iter().for_each(|line| println!("{line}"));
     print_outcome(plan.seed, outcome);
 }
 
 fn print_outcome(seed: u64, outcome: &MeshOutcome) {
-    let settled = outcome.settled.map_or_else(
+    let settle_text = outcome.settle_time.map_or_else(
         || "did not settle".to_owned(),
-        |settled| format!("settled in {:.2} s", settled.as_secs_f64()),
+        |settle_time| format!("settled in {:.2} s", settle_time.as_secs_f64()),
     );
     println!(
-        "mesh seed {seed}: trace {:016x}, {} events, {} messages, {:.1} s, {settled}",
-        outcome.trace,
-        outcome.events,
-        outcome.reach.published,
+        "mesh seed {seed}: trace {:016x}, {} events, {} messages, {:.1} s, {settle_text}",
+        outcome.trace_hash,
+        outcome.event_count,
+        outcome.coverage.published,
         outcome.simulated.as_secs_f64(),
     );
     if let Some(violation) = &outcome.violation {
-        let at = violation.at as f64 / 1e6;
+        let seconds = violation.at as f64 / 1e6;
         println!(
-            "  {} at {at:.3} s: {}",
+            "  {} at {seconds:.3} s: {}",
             violation.invariant, violation.detail
         );
     }
@@ -116,20 +122,22 @@ impl Totals {
         self.runs += 1;
         self.failures += u64::from(outcome.violation.is_some());
         self.simulated += outcome.simulated;
-        self.slowest = self.slowest.max(outcome.settled.unwrap_or_default());
-        self.reach += outcome.reach;
+        self.max_settle_time = self
+            .max_settle_time
+            .max(outcome.settle_time.unwrap_or_default());
+        self.coverage += outcome.coverage;
     }
 
-    fn print(&self, took: Duration) {
+    fn print(&self, elapsed: Duration) {
         println!(
-            "{} mesh runs, {} failed; {:.0} s simulated; slowest to settle {:.2} s; \
-             {:.0} runs a minute",
+            "{} mesh runs, {} failed; {:.0} s simulated; max settle time {:.2} s; \
+             {:.0} runs per minute",
             self.runs,
             self.failures,
             self.simulated.as_secs_f64(),
-            self.slowest.as_secs_f64(),
-            self.runs as f64 / took.as_secs_f64() * 60.0,
+            self.max_settle_time.as_secs_f64(),
+            self.runs as f64 / elapsed.as_secs_f64() * 60.0,
         );
-        println!("reached: {}", self.reach);
+        println!("coverage: {}", self.coverage);
     }
 }

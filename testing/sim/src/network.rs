@@ -1,13 +1,12 @@
-//! The core's link over simulated UDP.
+//! Request/response transport for the Raft scenario, over turmoil's simulated UDP.
 //!
 //! ```text
-//! call   -> fragments -> turmoil -> reassembly -> serve -> fragments -> back
+//! request -> fragments -> turmoil -> reassembly -> handler -> fragments -> reply
 //! ```
 //!
-//! Cuts and latency are turmoil's. Loss and duplication are drawn here, for
-//! every datagram by itself: turmoil's own failures break a link for both
-//! directions and mend cuts that were made on purpose. A lost datagram is a
-//! lost message; the caller's timeout is the only answer to it.
+//! Turmoil provides partitions and latency. Loss and duplication are decided here, per datagram,
+//! because turmoil's own random failures break both directions of a link and also heal deliberate
+//! partitions. Nothing is retransmitted: a lost fragment makes the call time out.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -27,23 +26,24 @@ use crate::runtime::{NodeContext, lock};
 
 const PORT: u16 = 7000;
 const FRAGMENT_BYTES: usize = 16 * 1024;
+/// Reply flag, call ID, fragment index and fragment count.
 const HEADER_BYTES: usize = 1 + 8 + 4 + 4;
-/// Messages of which parts have come and parts were lost.
-const MAX_PARTIAL: usize = 256;
+/// Limit on incomplete messages held for reassembly. Those with a lost fragment never complete.
+const MAX_PARTIAL_MESSAGES: usize = 256;
 
-/// What the network does to datagrams, shared by all nodes of a run.
+/// The current datagram loss and duplication rates, shared by all nodes of a run.
 #[derive(Debug, Default)]
-pub struct Weather {
+pub struct NetworkFaults {
     pub loss_permille: AtomicU64,
     pub duplicate_permille: AtomicU64,
 }
 
-impl Weather {
-    /// How often a datagram of this node arrives.
-    pub fn copies(&self, sender: &NodeContext) -> usize {
+impl NetworkFaults {
+    /// Draws how many copies of a datagram to deliver (0, 1 or 2) from the sender's RNG.
+    pub fn draw_copies(&self, sender: &NodeContext) -> usize {
         let loss = self.loss_permille.load(Ordering::Relaxed);
         let duplicate = self.duplicate_permille.load(Ordering::Relaxed);
-        sender.draw(|rng| {
+        sender.with_rng(|rng| {
             if rng.permille(loss) {
                 0
             } else if rng.permille(duplicate) {
@@ -55,39 +55,39 @@ impl Weather {
     }
 }
 
-/// One node's end of the network, for one life of the node.
+/// The network endpoint of one incarnation of a node.
 #[derive(Debug)]
-pub struct Network {
+pub struct Endpoint {
     socket: UdpSocket,
-    weather: Arc<Weather>,
-    next_call: AtomicU64,
-    waiting: Mutex<BTreeMap<u64, oneshot::Sender<Bytes>>>,
+    faults: Arc<NetworkFaults>,
+    next_call_id: AtomicU64,
+    pending_calls: Mutex<BTreeMap<u64, oneshot::Sender<Bytes>>>,
 }
 
-/// The host name and the address of a node in turmoil.
+/// Returns the node's IP address, which is also its host name in turmoil.
 pub fn address(node: u64) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(192, 168, 0, node as u8))
 }
 
-impl Network {
-    /// `life` keeps answers to an earlier life from being taken for answers to
-    /// this one.
-    pub async fn bind(weather: Arc<Weather>, life: u64) -> std::io::Result<Arc<Self>> {
+impl Endpoint {
+    /// Binds the socket. Call IDs are prefixed with `incarnation`, so that a late reply to an
+    /// earlier process cannot match a new call.
+    pub async fn bind(faults: Arc<NetworkFaults>, incarnation: u64) -> std::io::Result<Arc<Self>> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
         Ok(Arc::new(Self {
             socket,
-            weather,
-            next_call: AtomicU64::new(life << 32),
-            waiting: Mutex::new(BTreeMap::new()),
+            faults,
+            next_call_id: AtomicU64::new(incarnation << 32),
+            pending_calls: Mutex::new(BTreeMap::new()),
         }))
     }
 
-    /// Receives for ever; `answer` serves one request of one node.
-    pub async fn run<F>(self: Arc<Self>, answer: F)
+    /// Runs the receive loop, passing each request and its sender to `handler`.
+    pub async fn run<F>(self: Arc<Self>, handler: F)
     where
         F: Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send,
     {
-        let mut partial: BTreeMap<(NodeId, bool, u64), Partial> = BTreeMap::new();
+        let mut partial_messages: BTreeMap<(NodeId, bool, u64), PartialMessage> = BTreeMap::new();
         let mut buffer = vec![0; HEADER_BYTES + FRAGMENT_BYTES];
         loop {
             let Ok((length, from)) = self.socket.recv_from(&mut buffer).await else {
@@ -96,58 +96,58 @@ impl Network {
             let Some(fragment) = Fragment::parse(&buffer[..length]) else {
                 continue;
             };
-            let from = node_at(from.ip());
-            let key = (from, fragment.is_reply, fragment.call);
-            let message = partial.entry(key).or_default();
-            let Some(message) = message.add(&fragment) else {
-                if partial.len() > MAX_PARTIAL {
-                    partial.pop_first();
+            let from = node_id_of(from.ip());
+            let key = (from, fragment.is_reply, fragment.call_id);
+            let partial = partial_messages.entry(key).or_default();
+            let Some(message) = partial.add(&fragment) else {
+                if partial_messages.len() > MAX_PARTIAL_MESSAGES {
+                    partial_messages.pop_first();
                 }
                 continue;
             };
-            partial.remove(&key);
-            self.receive(from, fragment.is_reply, fragment.call, message, &answer);
+            partial_messages.remove(&key);
+            self.dispatch(from, fragment.is_reply, fragment.call_id, message, &handler);
         }
     }
 
-    fn receive<F>(
+    fn dispatch<F>(
         self: &Arc<Self>,
         from: NodeId,
         is_reply: bool,
-        call: u64,
+        call_id: u64,
         message: Bytes,
-        answer: &F,
+        handler: &F,
     ) where
         F: Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send,
     {
         if is_reply {
-            if let Some(waiting) = lock(&self.waiting).remove(&call) {
-                // The caller may have given up in this very moment.
-                let _ = waiting.send(message);
+            if let Some(caller) = lock(&self.pending_calls).remove(&call_id) {
+                // The caller may have just timed out.
+                let _ = caller.send(message);
             }
             return;
         }
-        let served = answer(from, message);
-        let network = self.clone();
+        let response = handler(from, message);
+        let endpoint = self.clone();
         quorate_core::spawn(async move {
-            let reply = served.await;
-            network.send(from, true, call, &reply);
+            let reply = response.await;
+            endpoint.send(from, true, call_id, &reply);
         });
     }
 
-    fn send(&self, to: NodeId, is_reply: bool, call: u64, message: &[u8]) {
-        let fragments = message.len().div_ceil(FRAGMENT_BYTES).max(1);
-        for index in 0..fragments {
+    fn send(&self, to: NodeId, is_reply: bool, call_id: u64, message: &[u8]) {
+        let fragment_count = message.len().div_ceil(FRAGMENT_BYTES).max(1);
+        for index in 0..fragment_count {
             let end = message.len().min((index + 1) * FRAGMENT_BYTES);
-            let part = &message[index * FRAGMENT_BYTES..end];
-            let mut datagram = BytesMut::with_capacity(HEADER_BYTES + part.len());
+            let payload = &message[index * FRAGMENT_BYTES..end];
+            let mut datagram = BytesMut::with_capacity(HEADER_BYTES + payload.len());
             datagram.put_u8(u8::from(is_reply));
-            datagram.put_u64(call);
+            datagram.put_u64(call_id);
             datagram.put_u32(index as u32);
-            datagram.put_u32(fragments as u32);
-            datagram.put_slice(part);
-            for _ in 0..self.weather.copies(&NodeContext::current()) {
-                // The network's failures are silent, as UDP's are.
+            datagram.put_u32(fragment_count as u32);
+            datagram.put_slice(payload);
+            for _ in 0..self.faults.draw_copies(&NodeContext::current()) {
+                // Send errors are ignored, as with real UDP.
                 let _ = self
                     .socket
                     .try_send_to(&datagram, (address(to.get()), PORT));
@@ -156,9 +156,9 @@ impl Network {
     }
 }
 
-/// What the core calls its peers through.
+/// The `Link` through which a simulated core calls its peers.
 #[derive(Debug)]
-pub struct SimLink(pub Arc<Network>);
+pub struct SimLink(pub Arc<Endpoint>);
 
 impl Link for SimLink {
     fn call(
@@ -167,16 +167,16 @@ impl Link for SimLink {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
-        let network = self.0.clone();
+        let endpoint = self.0.clone();
         async move {
-            let call = network.next_call.fetch_add(1, Ordering::Relaxed);
+            let call_id = endpoint.next_call_id.fetch_add(1, Ordering::Relaxed);
             let (sender, receiver) = oneshot::channel();
-            lock(&network.waiting).insert(call, sender);
-            let _forget = Forget {
-                network: network.clone(),
-                call,
+            lock(&endpoint.pending_calls).insert(call_id, sender);
+            let _guard = PendingCallGuard {
+                endpoint: endpoint.clone(),
+                call_id,
             };
-            network.send(to, false, call, &request);
+            endpoint.send(to, false, call_id, &request);
             match tokio::time::timeout(timeout, receiver).await {
                 Ok(Ok(reply)) => Ok(reply),
                 Ok(Err(_)) | Err(_) => Err(LinkError::Timeout {
@@ -189,61 +189,62 @@ impl Link for SimLink {
     }
 }
 
-/// Forgets a call also when its future is dropped.
-struct Forget {
-    network: Arc<Network>,
-    call: u64,
+/// Removes a pending call on drop, including when the call's future is cancelled.
+struct PendingCallGuard {
+    endpoint: Arc<Endpoint>,
+    call_id: u64,
 }
 
-impl Drop for Forget {
+impl Drop for PendingCallGuard {
     fn drop(&mut self) {
-        lock(&self.network.waiting).remove(&self.call);
+        lock(&self.endpoint.pending_calls).remove(&self.call_id);
     }
 }
 
 struct Fragment<'a> {
     is_reply: bool,
-    call: u64,
+    call_id: u64,
     index: usize,
     count: usize,
-    part: &'a [u8],
+    payload: &'a [u8],
 }
 
 impl<'a> Fragment<'a> {
     fn parse(datagram: &'a [u8]) -> Option<Self> {
-        let (header, part) = datagram.split_at_checked(HEADER_BYTES)?;
+        let (header, payload) = datagram.split_at_checked(HEADER_BYTES)?;
         Some(Self {
             is_reply: header[0] == 1,
-            call: u64::from_be_bytes(header[1..9].try_into().ok()?),
+            call_id: u64::from_be_bytes(header[1..9].try_into().ok()?),
             index: u32::from_be_bytes(header[9..13].try_into().ok()?) as usize,
             count: u32::from_be_bytes(header[13..17].try_into().ok()?) as usize,
-            part,
+            payload,
         })
     }
 }
 
-/// The parts of one message that have come.
+/// The fragments of one message received so far.
 #[derive(Default)]
-struct Partial {
-    parts: BTreeMap<usize, Bytes>,
+struct PartialMessage {
+    payloads: BTreeMap<usize, Bytes>,
 }
 
-impl Partial {
+impl PartialMessage {
+    /// Adds a fragment and returns the message once it is complete.
     fn add(&mut self, fragment: &Fragment<'_>) -> Option<Bytes> {
-        let part = Bytes::copy_from_slice(fragment.part);
-        self.parts.insert(fragment.index, part);
-        if self.parts.len() < fragment.count {
+        let payload = Bytes::copy_from_slice(fragment.payload);
+        self.payloads.insert(fragment.index, payload);
+        if self.payloads.len() < fragment.count {
             return None;
         }
-        let mut whole = BytesMut::new();
-        for part in self.parts.values() {
-            whole.put_slice(part);
+        let mut message = BytesMut::new();
+        for payload in self.payloads.values() {
+            message.put_slice(payload);
         }
-        Some(whole.freeze())
+        Some(message.freeze())
     }
 }
 
-fn node_at(address: IpAddr) -> NodeId {
+fn node_id_of(address: IpAddr) -> NodeId {
     match address {
         IpAddr::V4(address) => NodeId::new(u64::from(address.octets()[3])),
         IpAddr::V6(_) => unreachable!("simulated nodes have IPv4 addresses"),
@@ -259,46 +260,44 @@ mod tests {
 
     const SERVER: NodeId = NodeId::new(1);
 
-    /// One call of `bytes` bytes to a server that sends them back.
+    /// Sends `bytes` bytes to an echo server and returns the length of the reply.
     fn echo(bytes: usize, loss_permille: u64) -> Result<usize, LinkError> {
-        let weather = Arc::new(Weather::default());
-        weather
-            .loss_permille
-            .store(loss_permille, Ordering::Relaxed);
-        weather.duplicate_permille.store(300, Ordering::Relaxed);
+        let faults = Arc::new(NetworkFaults::default());
+        faults.loss_permille.store(loss_permille, Ordering::Relaxed);
+        faults.duplicate_permille.store(300, Ordering::Relaxed);
         let mut sim = turmoil::Builder::new().rng_seed(1).build();
-        let answer = Arc::new(Mutex::new(None));
+        let result = Arc::new(Mutex::new(None));
         let context = |node| NodeContext::new(Rng::new(node), Arc::default());
-        let (served, server) = (weather.clone(), context(1));
+        let (server_faults, server) = (faults.clone(), context(1));
         sim.host(address(1), move || {
-            let weather = served.clone();
+            let faults = server_faults.clone();
             server.scope(async move {
-                let network = Network::bind(weather, 1).await?;
+                let endpoint = Endpoint::bind(faults, 1).await?;
                 let echo = |_, request: Bytes| async move { request }.boxed();
-                network.run(echo).await;
+                endpoint.run(echo).await;
                 Ok(())
             })
         });
-        let written = answer.clone();
+        let client_result = result.clone();
         sim.client(
             address(2),
             context(2).scope(async move {
-                let network = Network::bind(weather, 1).await?;
-                quorate_core::spawn(network.clone().run(|_, _| async { Bytes::new() }.boxed()));
+                let endpoint = Endpoint::bind(faults, 1).await?;
+                quorate_core::spawn(endpoint.clone().run(|_, _| async { Bytes::new() }.boxed()));
                 let request = Bytes::from(vec![7; bytes]);
-                let reply = SimLink(network)
+                let reply = SimLink(endpoint)
                     .call(SERVER, request, Duration::from_secs(1))
                     .await;
-                lock(&written).replace(reply.map(|reply| reply.len()));
+                lock(&client_result).replace(reply.map(|reply| reply.len()));
                 Ok(())
             }),
         );
         sim.run().unwrap();
-        lock(&answer).take().unwrap()
+        lock(&result).take().unwrap()
     }
 
     #[test]
-    fn messages_of_any_size_arrive_whole() {
+    fn messages_of_any_size_are_reassembled() {
         for bytes in [
             0,
             1,
@@ -311,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_message_is_a_timeout() {
+    fn lost_message_times_out() {
         assert_eq!(
             echo(1, 1000),
             Err(LinkError::Timeout {

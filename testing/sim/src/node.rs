@@ -1,8 +1,8 @@
-//! One simulated machine and the process on it.
+//! One simulated machine of the Raft scenario, and the process that runs a core and its clients on
+//! it.
 //!
-//! The machine (disk, clock, gate) outlives its processes. Each start of the
-//! process is a new incarnation with a generator of its own, so that what one
-//! life draws does not depend on how long the last one was.
+//! The machine (disk, clock, pause gate) outlives its processes. Each process is a new incarnation
+//! with its own RNG, so its random values do not depend on how long the previous one ran.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,58 +22,58 @@ use crate::clock::SimClock;
 use crate::disk::SimDisk;
 use crate::event::{Members, Observation};
 use crate::history::Object;
-use crate::invariants::Final;
-use crate::network::{Network, SimLink, Weather};
+use crate::invariants::FinalState;
+use crate::network::{Endpoint, NetworkFaults, SimLink};
 use crate::observer::Observer;
 use crate::oracle::Oracle;
-use crate::process_disk::{ProcessDisk, Told};
-use crate::runtime::{Gate, NodeContext, lock};
-use crate::schedule::Plan;
+use crate::plan::Plan;
+use crate::process_disk::{DiskMonitor, ProcessDisk};
+use crate::runtime::{NodeContext, PauseGate, lock};
 use crate::workload::{self, Client};
-use quorate_checkers::linearizable::claims::Life;
+use quorate_checkers::linearizable::claims::NodeIncarnation;
 use quorate_checkers::rng::Rng;
 use quorate_model::mutant::ActiveMutant;
 
-/// What the nodes of one run share.
+/// State shared by the driver and all nodes of one run.
 #[derive(Debug)]
 pub struct World {
     pub plan: Plan,
-    pub planted: ActiveMutant,
+    pub mutant: ActiveMutant,
     pub oracle: Mutex<Oracle>,
-    pub weather: Arc<Weather>,
-    /// Changes of membership for whoever leads.
-    pub orders: Mutex<VecDeque<Order>>,
-    /// The nodes that serve again after the last fault.
+    pub network_faults: Arc<NetworkFaults>,
+    /// Queued membership changes, executed by whichever node is the leader.
+    pub membership_changes: Mutex<VecDeque<MembershipChange>>,
+    /// The nodes that have completed a write and a read since the faults ended.
     pub recovered: Mutex<BTreeSet<u64>>,
-    load_is_over: AtomicBool,
+    load_finished: AtomicBool,
 }
 
 #[derive(Debug, Clone)]
-pub enum Order {
+pub enum MembershipChange {
     AddLearner(u64),
     ChangeVoters(BTreeSet<u64>),
     Remove(u64),
 }
 
 impl World {
-    pub fn new(plan: Plan, planted: ActiveMutant, keeps_story: bool) -> Self {
+    pub fn new(plan: Plan, mutant: ActiveMutant, record_timeline: bool) -> Self {
         Self {
             plan,
-            planted,
-            oracle: Mutex::new(Oracle::new(keeps_story)),
-            weather: Arc::default(),
-            orders: Mutex::default(),
+            mutant,
+            oracle: Mutex::new(Oracle::new(record_timeline)),
+            network_faults: Arc::default(),
+            membership_changes: Mutex::default(),
             recovered: Mutex::default(),
-            load_is_over: AtomicBool::new(false),
+            load_finished: AtomicBool::new(false),
         }
     }
 
-    pub fn is_loading(&self) -> bool {
-        !self.load_is_over.load(Ordering::Relaxed)
+    pub fn is_load_phase(&self) -> bool {
+        !self.load_finished.load(Ordering::Relaxed)
     }
 
-    pub fn end_load(&self) {
-        self.load_is_over.store(true, Ordering::Relaxed);
+    pub fn finish_load(&self) {
+        self.load_finished.store(true, Ordering::Relaxed);
     }
 }
 
@@ -82,19 +82,19 @@ pub struct Node {
     pub id: u64,
     pub disk: Arc<SimDisk>,
     pub clock: Arc<SimClock>,
-    pub gate: Arc<Gate>,
-    /// The longest a sync takes now.
+    pub gate: Arc<PauseGate>,
+    /// The current maximum sync latency, in milliseconds.
     pub sync_ms: AtomicU64,
     world: Arc<World>,
     incarnation: AtomicU64,
     core: Mutex<Option<Core>>,
-    seen: Mutex<Seen>,
+    last_observed: Mutex<ObservedMetrics>,
 }
 
-/// What the running core last said about itself.
+/// The Raft metrics at the previous check, used to detect changes.
 #[derive(Debug, Default)]
-struct Seen {
-    leads: Option<u64>,
+struct ObservedMetrics {
+    leader_term: Option<u64>,
     snapshot: Option<Revision>,
 }
 
@@ -109,24 +109,24 @@ impl Node {
             world,
             incarnation: AtomicU64::new(0),
             core: Mutex::default(),
-            seen: Mutex::default(),
+            last_observed: Mutex::default(),
         }
     }
 
-    /// The running core, if the process runs.
+    /// Returns the core, or `None` while no process is running.
     pub fn core(&self) -> Option<Core> {
         lock(&self.core).clone()
     }
 
-    /// What the running core holds in the end.
-    pub fn end(&self, objects: &BTreeSet<Object>) -> Option<Final> {
+    /// Captures the running core's state for the end-of-run checks.
+    pub fn final_state(&self, objects: &BTreeSet<Object>) -> Option<FinalState> {
         let core = self.core()?;
         let purged = core.metrics().purged.map_or(0, Revision::get);
         let values = core.read_stale(|state| {
-            let looked_up = |object: &Object| (*object, workload::look_up(state, *object));
-            objects.iter().map(looked_up).collect()
+            let read_object = |object: &Object| (*object, workload::read_object(state, *object));
+            objects.iter().map(read_object).collect()
         });
-        Some(Final {
+        Some(FinalState {
             node: self.id,
             revision: values.revision.get(),
             values: values.value,
@@ -134,46 +134,51 @@ impl Node {
         })
     }
 
-    /// The process is gone.
-    pub fn forget_core(&self) {
+    /// Drops the handle to the core after its process has ended.
+    pub fn clear_core(&self) {
         lock(&self.core).take();
     }
 
-    /// One life of the process; returns when the core gives up.
+    /// Runs one incarnation of the node. Returns when the core fails.
     pub async fn run(self: Arc<Self>) -> turmoil::Result {
-        let life = Life {
+        let process = NodeIncarnation {
             node: self.id,
             incarnation: self.incarnation.fetch_add(1, Ordering::Relaxed) + 1,
         };
-        let rng = Rng::derive(self.world.plan.seed, &[1, life.node, life.incarnation]);
+        let rng = Rng::derive(
+            self.world.plan.seed,
+            &[1, process.node, process.incarnation],
+        );
         let node = self.clone();
-        let context = NodeContext::new(rng, self.gate.clone()).after_each_poll(move || node.look());
-        context.scope(self.clone().live(life)).await
+        let context = NodeContext::new(rng, self.gate.clone())
+            .after_each_poll(move || node.observe_metrics());
+        context.scope(self.clone().run_process(process)).await
     }
 
-    async fn live(self: Arc<Self>, life: Life) -> turmoil::Result {
+    async fn run_process(self: Arc<Self>, process: NodeIncarnation) -> turmoil::Result {
         self.observe(Observation::Started {
-            incarnation: life.incarnation,
+            incarnation: process.incarnation,
         });
-        let network = Network::bind(self.world.weather.clone(), life.incarnation).await?;
+        let network =
+            Endpoint::bind(self.world.network_faults.clone(), process.incarnation).await?;
         let observer = Observer::new(self.id, self.world.clone());
-        let told = Arc::new(Told::new(self.id, self.world.clone()));
-        self.settle_disk();
-        let started = Core::start(
-            self.config(life),
-            Arc::new(ProcessDisk::new(self.disk.clone(), told.clone())),
-            self.pace(),
+        let disk_monitor = Arc::new(DiskMonitor::new(self.id, self.world.clone()));
+        self.resolve_failed_sync();
+        let result = Core::start(
+            self.config(process),
+            Arc::new(ProcessDisk::new(self.disk.clone(), disk_monitor.clone())),
+            self.io_mode(),
             Arc::new(SimLink(network.clone())),
             self.clock.clone(),
             Arc::new(observer),
         )
         .await;
-        let core = match started {
+        let core = match result {
             Ok(core) => core,
-            Err(error) => return self.stop(&told, &error.to_string()),
+            Err(error) => return self.handle_stop(&disk_monitor, &error.to_string()),
         };
-        self.observe(Observation::Serves);
-        self.begin_looking(core.clone());
+        self.observe(Observation::Ready);
+        self.start_observing(core.clone());
         quorate_core::spawn(network.run({
             let core = core.clone();
             move |from, request| {
@@ -181,168 +186,171 @@ impl Node {
                 async move { core.handle(from, request).await }.boxed()
             }
         }));
-        quorate_core::spawn(self.clone().carry_out_orders(core.clone()));
-        quorate_core::spawn(self.clone().serve_clients(core.clone(), life));
+        quorate_core::spawn(self.clone().run_membership_changes(core.clone()));
+        quorate_core::spawn(self.clone().run_clients(core.clone(), process));
         let failure = core.failed().await;
-        self.stop(&told, &failure.to_string())
+        self.handle_stop(&disk_monitor, &failure.to_string())
     }
 
-    /// What an earlier process was told by a failed sync comes true.
-    fn settle_disk(&self) {
-        if self.disk.is_doubtful() {
-            NodeContext::current().draw(|rng| self.disk.lose_power(rng));
+    /// If an earlier process saw a sync fail, loses unsynced data as a power loss would.
+    fn resolve_failed_sync(&self) {
+        if self.disk.has_failed_batches() {
+            NodeContext::current().with_rng(|rng| self.disk.lose_power(rng));
         }
     }
 
-    fn begin_looking(&self, core: Core) {
+    fn start_observing(&self, core: Core) {
         let snapshot = core.metrics().snapshot;
-        *lock(&self.seen) = Seen {
-            leads: None,
+        *lock(&self.last_observed) = ObservedMetrics {
+            leader_term: None,
             snapshot,
         };
         lock(&self.core).replace(core);
     }
 
-    /// After every step of any of its tasks: a leader of a moment leads as well.
-    fn look(&self) {
+    /// Reports new leadership and new snapshots. Runs after every task poll, so that even the
+    /// briefest leadership is seen.
+    fn observe_metrics(&self) {
         let Some(core) = self.core() else { return };
         let metrics = core.metrics();
-        let seen = Seen {
-            leads: (metrics.role == Role::Leader).then_some(metrics.term),
+        let current = ObservedMetrics {
+            leader_term: (metrics.role == Role::Leader).then_some(metrics.term),
             snapshot: metrics.snapshot,
         };
-        let (leads, snapshot) = (seen.leads, seen.snapshot);
-        let before = std::mem::replace(&mut *lock(&self.seen), seen);
-        if let Some(term) = leads.filter(|_| leads != before.leads) {
-            self.observe(Observation::Leads { term });
+        let (leader_term, snapshot) = (current.leader_term, current.snapshot);
+        let previous = std::mem::replace(&mut *lock(&self.last_observed), current);
+        if let Some(term) = leader_term.filter(|_| leader_term != previous.leader_term) {
+            self.observe(Observation::BecameLeader { term });
         }
-        if let Some(revision) = snapshot.filter(|_| snapshot != before.snapshot) {
+        if let Some(revision) = snapshot.filter(|_| snapshot != previous.snapshot) {
             let revision = revision.get();
-            self.observe(Observation::HasSnapshot { revision });
+            self.observe(Observation::NewSnapshot { revision });
         }
     }
 
-    fn config(&self, life: Life) -> CoreConfig {
+    fn config(&self, process: NodeIncarnation) -> CoreConfig {
         let mut config = CoreConfig::new(
             NodeId::new(self.id),
-            Incarnation::new(life.incarnation),
+            Incarnation::new(process.incarnation),
             self.id as u32 - 1,
         );
-        config.propose_deadline = Duration::from_secs(3);
-        config.read_deadline = Duration::from_secs(3);
-        config.membership_deadline = Duration::from_secs(5);
+        config.propose_timeout = Duration::from_secs(3);
+        config.read_timeout = Duration::from_secs(3);
+        config.membership_timeout = Duration::from_secs(5);
         config.compaction = CompactionConfig {
             min_log_bytes: self.world.plan.snapshots.min_log_bytes,
             tail_entries: self.world.plan.snapshots.tail_entries,
             ..config.compaction
         };
-        // Differs between nodes and lives: it must never be visible.
-        config.hash_seed = NodeContext::current().draw(Rng::draw);
-        config.planted = self.world.planted;
+        // Differs between nodes and incarnations, to expose any dependence on hash order.
+        config.hash_seed = NodeContext::current().with_rng(Rng::next_u64);
+        config.mutant = self.world.mutant;
         config
     }
 
-    fn pace(self: &Arc<Self>) -> IoMode {
+    /// Delays each sync by a random time of up to `sync_ms`.
+    fn io_mode(self: &Arc<Self>) -> IoMode {
         let node = self.clone();
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
-            let longest = node.sync_ms.load(Ordering::Relaxed) * 1_000;
-            let lasts = NodeContext::current().draw(|rng| rng.below(longest + 1));
-            tokio::time::sleep(Duration::from_micros(lasts)).boxed()
+            let max_micros = node.sync_ms.load(Ordering::Relaxed) * 1_000;
+            let latency_micros = NodeContext::current().with_rng(|rng| rng.below(max_micros + 1));
+            tokio::time::sleep(Duration::from_micros(latency_micros)).boxed()
         }))
     }
 
-    /// A core that stops is what a failed disk asks for, and a bug otherwise.
-    fn stop(&self, told: &Told, error: &str) -> turmoil::Result {
-        self.forget_core();
+    /// Records that the core stopped, which is a violation unless its disk failed.
+    fn handle_stop(&self, disk_monitor: &DiskMonitor, error: &str) -> turmoil::Result {
+        self.clear_core();
         self.observe(Observation::Stopped {
             error: error.to_owned(),
         });
-        if !told.has_failed() {
+        if !disk_monitor.has_failed() {
             lock(&self.world.oracle).fail(
-                "nodes stop for broken disks only",
+                "nodes stop only on disk failure",
                 format!("node {} stopped: {error}", self.id),
             );
         }
         Ok(())
     }
 
-    async fn serve_clients(self: Arc<Self>, core: Core, life: Life) {
-        if self.id == 1 && life.incarnation == 1 {
-            self.form(&core).await;
+    async fn run_clients(self: Arc<Self>, core: Core, process: NodeIncarnation) {
+        if self.id == 1 && process.incarnation == 1 {
+            self.form_cluster(&core).await;
         }
         let clients = self.world.plan.load.clients_per_node;
-        let client = |number| {
-            let rng = NodeContext::current().draw(Rng::fork);
+        let new_client = |number| {
+            let rng = NodeContext::current().with_rng(Rng::fork);
             let number = self.id * clients + number;
-            Client::new(self.world.clone(), core.clone(), life, number, rng)
+            Client::new(self.world.clone(), core.clone(), process, number, rng)
         };
-        let mut probe = client(0);
-        probe.announce().await;
+        let mut probe = new_client(0);
+        probe.register_incarnation().await;
         for number in 0..clients {
-            quorate_core::spawn(client(number).run());
+            quorate_core::spawn(new_client(number).run());
         }
-        while self.world.is_loading() {
+        while self.world.is_load_phase() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        probe.probe().await;
+        probe.probe_until_available().await;
         lock(&self.world.recovered).insert(self.id);
     }
 
-    async fn form(&self, core: &Core) {
+    async fn form_cluster(&self, core: &Core) {
         let plan = &self.world.plan;
         let voters = (1..=plan.founders).map(NodeId::new).collect();
         if let Err(error) = core.form(voters).await {
-            let detail = format!("the first forming was refused: {error}");
-            return lock(&self.world.oracle).fail("the cluster forms", detail);
+            let detail = format!("initialising the Raft group failed: {error}");
+            return lock(&self.world.oracle).fail("cluster formation succeeds", detail);
         }
-        let form = Command::Form {
+        let command = Command::Form {
             id: ClusterId::new(u128::from(plan.seed) + 1),
             name: ClusterName::new("sim").unwrap_or_else(|error| panic!("{error}")),
-            founders: plan.nodes().into_iter().map(member).collect(),
+            founders: plan.nodes().into_iter().map(founding_member).collect(),
         };
-        // Nothing fails this early; a second forming would be refused.
-        if let Err(error) = core.propose(form).await {
-            let detail = format!("the command was refused: {error}");
-            lock(&self.world.oracle).fail("the cluster forms", detail);
+        // No retry is needed, as faults start later; a second `Form` would be rejected anyway.
+        if let Err(error) = core.propose(command).await {
+            let detail = format!("the Form command failed: {error}");
+            lock(&self.world.oracle).fail("cluster formation succeeds", detail);
         }
     }
 
-    async fn carry_out_orders(self: Arc<Self>, core: Core) {
+    async fn run_membership_changes(self: Arc<Self>, core: Core) {
         loop {
             tokio::time::sleep(Duration::from_millis(20)).await;
             if core.metrics().role != Role::Leader {
                 continue;
             }
-            let Some(order) = lock(&self.world.orders).pop_front() else {
+            let Some(change) = lock(&self.world.membership_changes).pop_front() else {
                 continue;
             };
-            let before = Members::of(&core.metrics());
-            let result = match &order {
-                Order::AddLearner(node) => core.add_learner(NodeId::new(*node)).await,
-                Order::ChangeVoters(voters) => {
+            let before = Members::from_metrics(&core.metrics());
+            let result = match &change {
+                MembershipChange::AddLearner(node) => core.add_learner(NodeId::new(*node)).await,
+                MembershipChange::ChangeVoters(voters) => {
                     let voters = voters.iter().copied().map(NodeId::new).collect();
                     core.change_voters(voters).await
                 }
-                Order::Remove(node) => core.remove(NodeId::new(*node)).await,
+                MembershipChange::Remove(node) => core.remove(NodeId::new(*node)).await,
             };
             if result.is_ok() {
-                let after = Members::of(&core.metrics());
+                let after = Members::from_metrics(&core.metrics());
                 self.observe(Observation::MembersChanged { before, after });
             }
             let result = result.map_or_else(|error| error.to_string(), |()| "done".to_owned());
             self.observe(Observation::Fault {
-                what: format!("{order:?}: {result}"),
+                description: format!("{change:?}: {result}"),
             });
         }
     }
 
-    fn observe(&self, what: Observation) {
-        lock(&self.world.oracle).observe(self.id, what);
+    fn observe(&self, observation: Observation) {
+        lock(&self.world.oracle).observe(self.id, observation);
     }
 }
 
-/// The first life of every node is among the founders.
-fn member(node: u64) -> Member {
+/// The initial member record of a node. Every node, including spares, is listed as a founder with
+/// incarnation 1.
+fn founding_member(node: u64) -> Member {
     let name = format!("node{node}@192.168.0.{node}");
     Member {
         id: NodeId::new(node),

@@ -1,4 +1,5 @@
-//! Watches the replicated state of one node.
+//! Reports every entry that a node applies, and every snapshot that it restores, to the oracle (the
+//! Raft scenario's invariant checker).
 
 use std::sync::Arc;
 
@@ -6,13 +7,13 @@ use quorate_core::ApplyObserver;
 use quorate_model::state::ClusterState;
 use quorate_model::state::reply::Applied;
 
-use crate::event::{Observation, Step};
+use crate::event::{Observation, StateSummary};
 use crate::node::World;
 use crate::runtime::lock;
 use crate::workload;
 
-/// Entries between two full checks of a state, which take time.
-const VALIDATE_EVERY: u64 = 64;
+/// Number of entries between full consistency checks of the state, which are slow.
+const VALIDATE_INTERVAL_ENTRIES: u64 = 64;
 
 #[derive(Debug)]
 pub struct Observer {
@@ -25,18 +26,18 @@ impl Observer {
         Self { node, world }
     }
 
-    fn step(&self, state: &ClusterState, applied: Option<&Applied>) -> Step {
+    fn summarize(&self, state: &ClusterState, applied: Option<&Applied>) -> StateSummary {
         let now_ms = lock(&self.world.oracle).now() / 1_000;
-        Step {
+        StateSummary {
             revision: state.revision().get(),
-            chain: state.chain().get(),
-            digest: state.digest().get(),
-            view: state.view().digest().get(),
+            chain_hash: state.chain_hash().get(),
+            state_digest: state.digest().get(),
+            view_digest: state.view().digest().get(),
             changes: applied.map_or_else(Vec::new, |applied| applied.changes.clone()),
             outcomes: applied.map_or_else(Vec::new, |applied| applied.outcomes.clone()),
-            holders: workload::clients_at(now_ms)
+            owners: workload::active_client_ids(now_ms)
                 .into_iter()
-                .map(|client| (client, workload::holder(state, client)))
+                .map(|client| (client, workload::owner_of(state, client)))
                 .collect(),
         }
     }
@@ -44,16 +45,20 @@ impl Observer {
 
 impl ApplyObserver for Observer {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
-        if state.revision().get().is_multiple_of(VALIDATE_EVERY) {
+        if state
+            .revision()
+            .get()
+            .is_multiple_of(VALIDATE_INTERVAL_ENTRIES)
+        {
             state.validate();
         }
-        let step = self.step(state, applied);
-        lock(&self.world.oracle).observe(self.node, Observation::Applied(step));
+        let summary = self.summarize(state, applied);
+        lock(&self.world.oracle).observe(self.node, Observation::Applied(summary));
     }
 
     fn restored(&self, state: &ClusterState) {
         state.validate();
-        let step = self.step(state, None);
-        lock(&self.world.oracle).observe(self.node, Observation::Restored(step));
+        let summary = self.summarize(state, None);
+        lock(&self.world.oracle).observe(self.node, Observation::Restored(summary));
     }
 }

@@ -1,20 +1,21 @@
-//! Sees every event of a run and knows what must not happen.
+//! The test oracle of the Raft scenario: receives every event of a run, checks the invariants and
+//! keeps the first violation.
 
 use std::time::Duration;
 
+use crate::coverage::CoverageTracker;
 use crate::event::{Event, Observation};
 use crate::history::{Action, History, Micros, OperationId, Outcome};
-use crate::invariants::{self, Final, Invariant, Record};
+use crate::invariants::{self, FinalState, Invariant, RunRecord};
 use crate::journal::Journal;
 use crate::panics;
-use crate::reach::ReachCounter;
 use crate::trace::Trace;
-use quorate_checkers::linearizable::claims::Life;
+use quorate_checkers::linearizable::claims::NodeIncarnation;
 
-/// What a panic in a run breaks.
-pub const NOTHING_PANICS: &str = "nothing panics";
+/// Name of the invariant that a panic violates.
+pub const NO_PANICS: &str = "no panics";
 
-/// A broken promise.
+/// A failed invariant check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     pub at: Micros,
@@ -27,44 +28,44 @@ pub struct Oracle {
     pub history: History,
     pub journal: Journal,
     pub trace: Trace,
-    pub reach: ReachCounter,
+    pub coverage: CoverageTracker,
     invariants: Vec<Box<dyn Invariant>>,
     violation: Option<Violation>,
-    /// What happened to processes and network, when somebody wants to read it.
-    story: Option<Vec<String>>,
+    /// Human-readable process and fault events, if recording is enabled.
+    timeline: Option<Vec<String>>,
     next_value: u64,
-    /// The time between two steps of the simulation, when no node runs.
-    outside: Micros,
+    /// The time to report between simulation steps, when turmoil's clock is unavailable.
+    driver_time: Micros,
 }
 
 impl Oracle {
-    pub fn new(keeps_story: bool) -> Self {
+    pub fn new(record_timeline: bool) -> Self {
         Self {
             history: History::default(),
             journal: Journal::default(),
             trace: Trace::default(),
-            reach: ReachCounter::default(),
+            coverage: CoverageTracker::default(),
             invariants: invariants::all(),
             violation: None,
-            story: keeps_story.then(Vec::new),
+            timeline: record_timeline.then(Vec::new),
             next_value: 0,
-            outside: 0,
+            driver_time: 0,
         }
     }
 
-    pub fn observe(&mut self, node: u64, what: Observation) {
+    pub fn observe(&mut self, node: u64, observation: Observation) {
         let event = Event {
             at: self.now(),
             node,
-            what,
+            observation,
         };
         self.trace.record(&event);
-        self.reach.observe(&event);
-        if let Some(story) = &mut self.story {
-            story.extend(tell(&event));
+        self.coverage.observe(&event);
+        if let Some(timeline) = &mut self.timeline {
+            timeline.extend(describe(&event));
         }
-        if let Observation::Applied(step) = &event.what {
-            self.journal.record(step);
+        if let Observation::Applied(summary) = &event.observation {
+            self.journal.record(summary);
         }
         for invariant in &mut self.invariants {
             if let Err(detail) = invariant.observe(&event) {
@@ -78,29 +79,29 @@ impl Oracle {
         }
     }
 
-    pub fn invoke(&mut self, life: Life, action: Action) -> OperationId {
+    pub fn invoke(&mut self, process: NodeIncarnation, action: Action) -> OperationId {
         let now = self.now();
-        let id = self.history.invoke(life, now, action);
-        self.observe(life.node, Observation::Invoked { id, action });
+        let id = self.history.invoke(process, now, action);
+        self.observe(process.node, Observation::Invoked { id, action });
         id
     }
 
     pub fn complete(&mut self, id: OperationId, outcome: Outcome) {
         self.history.complete(id, outcome);
-        let node = self.history.operation(id).life.node;
+        let node = self.history.operation(id).process.node;
         self.observe(node, Observation::Completed { id, outcome });
     }
 
     pub fn set_time(&mut self, elapsed: Duration) {
-        self.outside = elapsed.as_micros() as Micros;
+        self.driver_time = elapsed.as_micros() as Micros;
     }
 
-    /// The simulated time; the same for all nodes.
+    /// Returns the simulated time, which is the same for all nodes.
     pub fn now(&self) -> Micros {
-        turmoil::sim_elapsed().map_or(self.outside, |elapsed| elapsed.as_micros() as Micros)
+        turmoil::sim_elapsed().map_or(self.driver_time, |elapsed| elapsed.as_micros() as Micros)
     }
 
-    /// A value that nothing else in this run was or will be set to.
+    /// Returns a value that is unique within this run.
     pub fn unique_value(&mut self) -> u64 {
         self.next_value += 1;
         self.next_value
@@ -110,11 +111,12 @@ impl Oracle {
         self.violation.as_ref()
     }
 
+    /// Records a violation, unless an earlier one exists.
     pub fn fail(&mut self, invariant: &'static str, detail: String) {
         let at = self.now();
-        // A node that stops because it panicked is told as the panic.
-        let panicked = panics::of_a_task().map(|panic| (NOTHING_PANICS, panic));
-        let (invariant, detail) = panicked.unwrap_or((invariant, detail));
+        // If a task panicked, report the panic as the root cause.
+        let panic_violation = panics::first_panic().map(|panic| (NO_PANICS, panic));
+        let (invariant, detail) = panic_violation.unwrap_or((invariant, detail));
         self.violation.get_or_insert(Violation {
             at,
             invariant,
@@ -122,17 +124,17 @@ impl Oracle {
         });
     }
 
-    /// The checks that need the whole run.
-    pub fn conclude(&mut self, finals: &[Final], recovery: Option<Duration>) {
+    /// Runs the end-of-run checks.
+    pub fn finish(&mut self, final_states: &[FinalState], recovery: Option<Duration>) {
         let at = self.now();
-        let record = Record {
+        let record = RunRecord {
             history: &self.history,
             journal: &self.journal,
-            finals,
+            final_states,
             recovery,
         };
         for invariant in &mut self.invariants {
-            if let Err(detail) = invariant.conclude(&record) {
+            if let Err(detail) = invariant.check_final(&record) {
                 let name = invariant.name();
                 self.violation.get_or_insert(Violation {
                     at,
@@ -143,31 +145,34 @@ impl Oracle {
         }
     }
 
-    pub fn story(&self) -> &[String] {
-        self.story.as_deref().unwrap_or_default()
+    pub fn timeline(&self) -> &[String] {
+        self.timeline.as_deref().unwrap_or_default()
     }
 }
 
-fn tell(event: &Event) -> Option<String> {
-    let what = match &event.what {
+/// Formats an event for the timeline, or returns `None` for routine events.
+fn describe(event: &Event) -> Option<String> {
+    let description = match &event.observation {
         Observation::Started { incarnation } => format!("starts as incarnation {incarnation}"),
         Observation::Stopped { error } => format!("stops: {error}"),
-        Observation::Fault { what } => what.clone(),
+        Observation::Fault { description } => description.clone(),
         Observation::Crashed => "is killed".to_owned(),
-        Observation::PowerLost { kept, written } => {
-            format!("loses power and keeps {kept} of {written} unsynced batches")
+        Observation::PowerLost { survived, unsynced } => {
+            format!("loses power and keeps {survived} of {unsynced} unsynced batches")
         }
-        Observation::Resumed => "goes on".to_owned(),
-        Observation::DiskFailed { error } => format!("is told by its disk: {error}"),
+        Observation::Resumed => "resumes".to_owned(),
+        Observation::DiskFailed { error } => format!("gets a disk error: {error}"),
         Observation::FailedDiskUsed { operation } => {
-            format!("asks its failed disk to {operation}")
+            format!("attempts to {operation} after its disk failed")
         }
-        Observation::Leads { term } => format!("leads term {term}"),
-        Observation::HasSnapshot { revision } => {
+        Observation::BecameLeader { term } => format!("becomes leader of term {term}"),
+        Observation::NewSnapshot { revision } => {
             format!("has a snapshot of revision {revision}")
         }
-        Observation::Restored(step) => format!("restores a snapshot of revision {}", step.revision),
-        Observation::Serves
+        Observation::Restored(summary) => {
+            format!("restores a snapshot of revision {}", summary.revision)
+        }
+        Observation::Ready
         | Observation::Paused
         | Observation::MembersChanged { .. }
         | Observation::Applied(_)
@@ -176,7 +181,7 @@ fn tell(event: &Event) -> Option<String> {
     };
     let seconds = event.at as f64 / 1e6;
     Some(match event.node {
-        0 => format!("{seconds:8.3} {what}"),
-        node => format!("{seconds:8.3} node {node} {what}"),
+        0 => format!("{seconds:8.3} {description}"),
+        node => format!("{seconds:8.3} node {node} {description}"),
     })
 }

@@ -1,4 +1,5 @@
-//! A panic anywhere in a run is a broken promise like others.
+//! Captures panics during a simulation run, so that they are reported as invariant violations
+//! instead of being printed or aborting the process.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{self, AssertUnwindSafe};
@@ -7,44 +8,44 @@ use std::task::Poll;
 
 thread_local! {
     static IN_RUN: Cell<bool> = const { Cell::new(false) };
-    /// The first one of the run.
-    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+    /// The message of the first panic in the current run.
+    static FIRST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs all of it, or says how it panicked.
-pub(crate) fn catching<T>(run: impl FnOnce() -> T) -> Result<T, String> {
-    keep_those_of_runs();
+/// Calls `run` with panic capture enabled. If it unwinds, returns the first panic's message.
+pub(crate) fn catch<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    install_hook();
     IN_RUN.set(true);
     let result = panic::catch_unwind(AssertUnwindSafe(run));
     IN_RUN.set(false);
-    let panicked = PANIC.take();
-    result.map_err(|_| panicked.unwrap_or_default())
+    let message = FIRST_PANIC.take();
+    result.map_err(|_| message.unwrap_or_default())
 }
 
-/// Polls a task of a run; one that panics never gets ready. Left to itself, tokio would end
-/// its runtime in the middle of that poll, and abort the process where a task that it drops
-/// wakes another.
-pub(crate) fn poll<T>(poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
+/// Polls a task, treating a panic as `Poll::Pending`. Otherwise tokio would shut down its runtime
+/// in the middle of the poll, and abort the process if a dropped task woke another.
+pub(crate) fn poll_catching<T>(poll_task: impl FnOnce() -> Poll<T>) -> Poll<T> {
     if !IN_RUN.get() {
-        return poll();
+        return poll_task();
     }
-    panic::catch_unwind(AssertUnwindSafe(poll)).unwrap_or(Poll::Pending)
+    panic::catch_unwind(AssertUnwindSafe(poll_task)).unwrap_or(Poll::Pending)
 }
 
-/// How a task of this run has panicked.
-pub(crate) fn of_a_task() -> Option<String> {
-    PANIC.with_borrow(Clone::clone)
+/// Returns the message of the first panic in the current run, if any.
+pub(crate) fn first_panic() -> Option<String> {
+    FIRST_PANIC.with_borrow(Clone::clone)
 }
 
-fn keep_those_of_runs() {
+/// Installs a hook that records panics during a run and passes others to the previous hook.
+fn install_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let usual = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             if !IN_RUN.get() {
-                return usual(info);
+                return previous_hook(info);
             }
-            PANIC.with_borrow_mut(|first| {
+            FIRST_PANIC.with_borrow_mut(|first| {
                 first.get_or_insert_with(|| info.to_string());
             });
         }));
@@ -57,23 +58,28 @@ mod tests {
 
     use super::*;
 
-    /// Left to itself, tokio would end the node's runtime here, and the run with it.
+    /// Without `poll_catching`, tokio would shut down the node's runtime and end the run.
     #[test]
-    fn a_task_that_panics_is_told_and_the_rest_goes_on() {
-        let told = catching(|| {
+    fn task_panic_is_recorded_and_run_continues() {
+        let result = catch(|| {
             let mut sim = turmoil::Builder::new().rng_seed(1).build();
             sim.client("node", async {
-                let broken = std::future::poll_fn(|_| poll(|| -> Poll<()> { panic!("planted") }));
-                tokio::spawn(broken);
+                let panicking =
+                    std::future::poll_fn(|_| poll_catching(|| -> Poll<()> { panic!("injected") }));
+                tokio::spawn(panicking);
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 Ok(())
             });
-            let ended = sim.run().is_ok();
-            (ended, of_a_task())
+            let completed = sim.run().is_ok();
+            (completed, first_panic())
         });
-        let told =
-            told.map(|(ended, told)| (ended, told.is_some_and(|told| told.contains("planted"))));
-        assert_eq!(told, Ok((true, true)));
-        assert_eq!(catching(of_a_task), Ok(None));
+        let result = result.map(|(completed, message)| {
+            (
+                completed,
+                message.is_some_and(|message| message.contains("injected")),
+            )
+        });
+        assert_eq!(result, Ok((true, true)));
+        assert_eq!(catch(first_panic), Ok(None));
     }
 }

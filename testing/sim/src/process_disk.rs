@@ -1,41 +1,42 @@
-//! The disk as one process knows it.
+//! A per-process wrapper around a simulated disk, which lets a scenario observe or intercept the
+//! process's writes and syncs.
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_raft_store::{Engine, Pair, StoreError, Tree, Write};
+use quorate_raft_store::{Engine, KeyValue, StoreError, Tree, Write};
 
 use crate::disk::SimDisk;
 use crate::event::Observation;
 use crate::node::World;
 use crate::runtime::lock;
 
-/// A process that has a disk; reads are free to it at all times.
-pub trait DiskUser: Send + Sync + 'static {
-    /// What becomes of a change that it asks for.
-    fn change(
+/// Intercepts the writes and syncs of one process. Reads always go straight to the disk.
+pub trait DiskInterceptor: Send + Sync + 'static {
+    /// Handles the write or sync named `operation`. Calling `perform` executes it.
+    fn intercept(
         &self,
         operation: &'static str,
-        change: impl FnOnce() -> Result<(), StoreError>,
+        perform: impl FnOnce() -> Result<(), StoreError>,
     ) -> Result<(), StoreError>;
 }
 
 pub struct ProcessDisk<U> {
     disk: Arc<SimDisk>,
-    user: Arc<U>,
+    interceptor: Arc<U>,
 }
 
-impl<U: DiskUser> ProcessDisk<U> {
-    pub fn several(disks: Vec<Arc<SimDisk>>, user: &Arc<U>) -> Vec<Arc<dyn Engine>> {
-        let own = disks
+impl<U: DiskInterceptor> ProcessDisk<U> {
+    pub fn wrap_all(disks: Vec<Arc<SimDisk>>, interceptor: &Arc<U>) -> Vec<Arc<dyn Engine>> {
+        let wrapped = disks
             .into_iter()
-            .map(|disk| Arc::new(Self::new(disk, Arc::clone(user))) as Arc<dyn Engine>);
-        own.collect()
+            .map(|disk| Arc::new(Self::new(disk, Arc::clone(interceptor))) as Arc<dyn Engine>);
+        wrapped.collect()
     }
 
-    pub fn new(disk: Arc<SimDisk>, user: Arc<U>) -> Self {
-        Self { disk, user }
+    pub fn new(disk: Arc<SimDisk>, interceptor: Arc<U>) -> Self {
+        Self { disk, interceptor }
     }
 }
 
@@ -45,13 +46,14 @@ impl<U> fmt::Debug for ProcessDisk<U> {
     }
 }
 
-impl<U: DiskUser> Engine for ProcessDisk<U> {
+impl<U: DiskInterceptor> Engine for ProcessDisk<U> {
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
-        self.user.change("write", || self.disk.write(batch))
+        self.interceptor
+            .intercept("write", || self.disk.write(batch))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.user.change("sync", || self.disk.sync())
+        self.interceptor.intercept("sync", || self.disk.sync())
     }
 
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
@@ -64,23 +66,23 @@ impl<U: DiskUser> Engine for ProcessDisk<U> {
         from: &[u8],
         to: &[u8],
         limit: usize,
-    ) -> Result<Vec<Pair>, StoreError> {
+    ) -> Result<Vec<KeyValue>, StoreError> {
         self.disk.range(tree, from, to, limit)
     }
 
-    fn last(&self, tree: Tree) -> Result<Option<Pair>, StoreError> {
+    fn last(&self, tree: Tree) -> Result<Option<KeyValue>, StoreError> {
         self.disk.last(tree)
     }
 }
 
-/// What a process was told by its disk, and what it did then.
-pub struct Told {
+/// Reports disk errors, and any write or sync that follows one, to the invariant checks.
+pub struct DiskMonitor {
     node: u64,
     world: Arc<World>,
     has_failed: AtomicBool,
 }
 
-impl Told {
+impl DiskMonitor {
     pub fn new(node: u64, world: Arc<World>) -> Self {
         Self {
             node,
@@ -93,26 +95,26 @@ impl Told {
         self.has_failed.load(Ordering::Relaxed)
     }
 
-    fn observe(&self, what: Observation) {
-        lock(&self.world.oracle).observe(self.node, what);
+    fn observe(&self, observation: Observation) {
+        lock(&self.world.oracle).observe(self.node, observation);
     }
 }
 
-impl DiskUser for Told {
-    fn change(
+impl DiskInterceptor for DiskMonitor {
+    fn intercept(
         &self,
         operation: &'static str,
-        change: impl FnOnce() -> Result<(), StoreError>,
+        perform: impl FnOnce() -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         if self.has_failed() {
             self.observe(Observation::FailedDiskUsed { operation });
         }
-        let changed = change();
-        if let Err(error) = &changed {
+        let result = perform();
+        if let Err(error) = &result {
             self.has_failed.store(true, Ordering::Relaxed);
             let error = error.to_string();
             self.observe(Observation::DiskFailed { error });
         }
-        changed
+        result
     }
 }

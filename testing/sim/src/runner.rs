@@ -1,5 +1,5 @@
-//! Many runs: by seed, on several threads, and the search for the shortest
-//! story of a failure.
+//! Entry points for the Raft, membership and full-cluster scenarios: run one plan, run a range of
+//! seeds in parallel, or shrink a failing plan. Panics are reported as invariant violations.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,40 +7,46 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread;
 
-use crate::cluster::{self, Outcome};
+use crate::cluster::{self, RunOutcome};
 use crate::mesh;
 use crate::mesh::cluster::MeshOutcome;
 use crate::mesh::plan::MeshPlan;
-use crate::oracle::{NOTHING_PANICS, Violation};
+use crate::oracle::{NO_PANICS, Violation};
 use crate::panics;
-use crate::schedule::Plan;
+use crate::plan::Plan;
 use crate::tier;
 use crate::tier::cluster::TierOutcome;
 use crate::tier::plan::TierPlan;
 use quorate_model::mutant::ActiveMutant;
 
-/// Runs of other plans that the search for a shorter story may take.
-const MAX_SHORTENING_RUNS: usize = 60;
+/// Maximum number of candidate plans to try while shrinking.
+const MAX_SHRINK_RUNS: usize = 60;
 
-/// Runs a plan; a panic anywhere in it is a broken promise like others.
-pub fn run(plan: &Plan, planted: ActiveMutant, keeps_story: bool) -> Outcome {
-    let run = || cluster::run(plan, planted, keeps_story);
-    catching_panics(run).unwrap_or_else(|violation| Outcome {
+/// Runs one plan of the Raft scenario.
+pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutcome {
+    let run = || cluster::run(plan, mutant, record_timeline);
+    catching_panics(run).unwrap_or_else(|violation| RunOutcome {
         violation: Some(violation),
-        ..Outcome::default()
+        ..RunOutcome::default()
     })
 }
 
-pub fn run_tier(plan: &TierPlan, keeps_story: bool) -> TierOutcome {
-    let run = || tier::cluster::run(plan, keeps_story);
+/// Runs one plan of the core membership scenario.
+pub fn run_membership(plan: &TierPlan, record_timeline: bool) -> TierOutcome {
+    let run = || tier::cluster::run(plan, record_timeline);
     catching_panics(run).unwrap_or_else(|violation| TierOutcome {
         violation: Some(violation),
         ..TierOutcome::default()
     })
 }
 
-pub fn run_mesh(plan: &MeshPlan, planted: ActiveMutant, keeps_story: bool) -> MeshOutcome {
-    let run = || mesh::cluster::run(plan, planted, keeps_story);
+/// Runs one plan of the full-cluster scenario.
+pub fn run_full_cluster(
+    plan: &MeshPlan,
+    mutant: ActiveMutant,
+    record_timeline: bool,
+) -> MeshOutcome {
+    let run = || mesh::cluster::run(plan, mutant, record_timeline);
     catching_panics(run).unwrap_or_else(|violation| MeshOutcome {
         violation: Some(violation),
         ..MeshOutcome::default()
@@ -48,132 +54,139 @@ pub fn run_mesh(plan: &MeshPlan, planted: ActiveMutant, keeps_story: bool) -> Me
 }
 
 fn catching_panics<T>(run: impl FnOnce() -> T) -> Result<T, Violation> {
-    panics::catching(run).map_err(|detail| Violation {
+    panics::catch(run).map_err(|detail| Violation {
         at: 0,
-        invariant: NOTHING_PANICS,
+        invariant: NO_PANICS,
         detail,
     })
 }
 
-pub fn run_seed(seed: u64, planted: ActiveMutant) -> Outcome {
-    run(&Plan::new(seed), planted, false)
+pub fn run_seed(seed: u64, mutant: ActiveMutant) -> RunOutcome {
+    run(&Plan::new(seed), mutant, false)
 }
 
-/// Leaves out one fault after the other as long as the run still breaks the
-/// same promise, and returns the shortest plan found with its outcome, story
-/// included.
-pub fn shorten(plan: &Plan, invariant: &str, planted: ActiveMutant) -> (Plan, Outcome) {
-    let mut shortest = plan.clone();
+/// Removes faults one at a time for as long as the run still violates `invariant`. Returns the
+/// smallest plan found and its outcome, including the timeline.
+pub fn shrink(plan: &Plan, invariant: &str, mutant: ActiveMutant) -> (Plan, RunOutcome) {
+    let mut smallest = plan.clone();
     let mut runs = 0;
     let mut index = 0;
-    while index < shortest.faults.len() && runs < MAX_SHORTENING_RUNS {
-        let candidate = shortest.without_fault(index);
+    while index < smallest.faults.len() && runs < MAX_SHRINK_RUNS {
+        let candidate = smallest.without_fault(index);
         runs += 1;
-        let violation = run(&candidate, planted, false).violation;
+        let violation = run(&candidate, mutant, false).violation;
         if violation.is_some_and(|violation| violation.invariant == invariant) {
-            shortest = candidate;
+            smallest = candidate;
             index = 0;
         } else {
             index += 1;
         }
     }
-    let outcome = run(&shortest, planted, true);
-    (shortest, outcome)
+    let outcome = run(&smallest, mutant, true);
+    (smallest, outcome)
 }
 
-/// The same for a tier plan, without any of what it holds.
-pub fn shorten_tier(plan: &TierPlan, invariant: &str) -> (TierPlan, TierOutcome) {
-    let breaks = |plan: &TierPlan| is_of(run_tier(plan, false).violation, invariant);
-    let shortest = shorten_by(plan, TierPlan::without, breaks);
-    let outcome = run_tier(&shortest, true);
-    (shortest, outcome)
+/// Like `shrink`, for a plan of the core membership scenario.
+pub fn shrink_membership(plan: &TierPlan, invariant: &str) -> (TierPlan, TierOutcome) {
+    let still_fails = |plan: &TierPlan| violates(run_membership(plan, false).violation, invariant);
+    let smallest = shrink_with(plan, TierPlan::without, still_fails);
+    let outcome = run_membership(&smallest, true);
+    (smallest, outcome)
 }
 
-pub fn shorten_mesh(
+/// Like `shrink`, for a plan of the full-cluster scenario.
+pub fn shrink_full_cluster(
     plan: &MeshPlan,
     invariant: &str,
-    planted: ActiveMutant,
+    mutant: ActiveMutant,
 ) -> (MeshPlan, MeshOutcome) {
-    let breaks = |plan: &MeshPlan| is_of(run_mesh(plan, planted, false).violation, invariant);
-    let shortest = shorten_by(plan, MeshPlan::without, breaks);
-    let outcome = run_mesh(&shortest, planted, true);
-    (shortest, outcome)
+    let still_fails =
+        |plan: &MeshPlan| violates(run_full_cluster(plan, mutant, false).violation, invariant);
+    let smallest = shrink_with(plan, MeshPlan::without, still_fails);
+    let outcome = run_full_cluster(&smallest, mutant, true);
+    (smallest, outcome)
 }
 
-fn is_of(violation: Option<Violation>, invariant: &str) -> bool {
+fn violates(violation: Option<Violation>, invariant: &str) -> bool {
     violation.is_some_and(|violation| violation.invariant == invariant)
 }
 
-fn shorten_by<P: Clone>(
+/// Shrinks greedily. `without` returns the plan minus one element, or `None` past the last one.
+fn shrink_with<P: Clone>(
     plan: &P,
     without: impl Fn(&P, usize) -> Option<P>,
-    breaks: impl Fn(&P) -> bool,
+    still_fails: impl Fn(&P) -> bool,
 ) -> P {
-    let mut shortest = plan.clone();
+    let mut smallest = plan.clone();
     let mut runs = 0;
     let mut index = 0;
-    while runs < MAX_SHORTENING_RUNS
-        && let Some(candidate) = without(&shortest, index)
+    while runs < MAX_SHRINK_RUNS
+        && let Some(candidate) = without(&smallest, index)
     {
         runs += 1;
-        match breaks(&candidate) {
-            true => shortest = candidate,
+        match still_fails(&candidate) {
+            true => smallest = candidate,
             false => index += 1,
         }
     }
-    shortest
+    smallest
 }
 
 pub fn run_seeds(
     seeds: RangeInclusive<u64>,
     jobs: usize,
-    planted: ActiveMutant,
-    report: impl FnMut(u64, Outcome) -> bool,
+    mutant: ActiveMutant,
+    report: impl FnMut(u64, RunOutcome) -> bool,
 ) {
-    for_seeds(seeds, jobs, |seed| run_seed(seed, planted), report);
+    run_parallel(seeds, jobs, |seed| run_seed(seed, mutant), report);
 }
 
-pub fn run_tier_seeds(
+pub fn run_membership_seeds(
     seeds: RangeInclusive<u64>,
     jobs: usize,
-    plan: impl Fn(u64) -> TierPlan + Sync,
+    plan_for_seed: impl Fn(u64) -> TierPlan + Sync,
     report: impl FnMut(u64, TierOutcome) -> bool,
 ) {
-    for_seeds(seeds, jobs, |seed| run_tier(&plan(seed), false), report);
-}
-
-pub fn run_mesh_seeds(
-    seeds: RangeInclusive<u64>,
-    jobs: usize,
-    planted: ActiveMutant,
-    report: impl FnMut(u64, MeshOutcome) -> bool,
-) {
-    for_seeds(
+    run_parallel(
         seeds,
         jobs,
-        |seed| run_mesh(&MeshPlan::new(seed), planted, false),
+        |seed| run_membership(&plan_for_seed(seed), false),
         report,
     );
 }
 
-/// Runs all seeds on `jobs` threads and hands over the outcomes in the order of
-/// the seeds, until `report` says stop.
-fn for_seeds<T: Send>(
+pub fn run_full_cluster_seeds(
+    seeds: RangeInclusive<u64>,
+    jobs: usize,
+    mutant: ActiveMutant,
+    report: impl FnMut(u64, MeshOutcome) -> bool,
+) {
+    run_parallel(
+        seeds,
+        jobs,
+        |seed| run_full_cluster(&MeshPlan::new(seed), mutant, false),
+        report,
+    );
+}
+
+/// Runs `seeds` on `jobs` threads and passes the outcomes to `report` in seed order, until it
+/// returns `false`.
+fn run_parallel<T: Send>(
     seeds: RangeInclusive<u64>,
     jobs: usize,
     run: impl Fn(u64) -> T + Sync,
     mut report: impl FnMut(u64, T) -> bool,
 ) {
-    let next = AtomicU64::new(*seeds.start());
+    let next_seed = AtomicU64::new(*seeds.start());
     let stop = AtomicBool::new(false);
     let (sender, receiver) = mpsc::sync_channel(jobs * 4);
     thread::scope(|scope| {
         for _ in 0..jobs {
             let (sender, last) = (sender.clone(), *seeds.end());
-            let (next, stop, run) = (&next, &stop, &run);
+            let (next_seed, stop, run) = (&next_seed, &stop, &run);
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    let seed = next_seed.fetch_add(1, Ordering::Relaxed);
                     if seed > last || sender.send((seed, run(seed))).is_err() {
                         return;
                     }
@@ -181,16 +194,16 @@ fn for_seeds<T: Send>(
             });
         }
         drop(sender);
-        let mut early = BTreeMap::new();
-        let mut expected = *seeds.start();
+        let mut out_of_order = BTreeMap::new();
+        let mut next_to_report = *seeds.start();
         for (seed, outcome) in &receiver {
-            early.insert(seed, outcome);
-            while let Some(outcome) = early.remove(&expected) {
-                if !report(expected, outcome) {
+            out_of_order.insert(seed, outcome);
+            while let Some(outcome) = out_of_order.remove(&next_to_report) {
+                if !report(next_to_report, outcome) {
                     stop.store(true, Ordering::Relaxed);
                     return drop(receiver);
                 }
-                expected += 1;
+                next_to_report += 1;
             }
         }
     });

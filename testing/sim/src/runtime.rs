@@ -1,12 +1,12 @@
-//! What openraft and the core run on inside the simulation.
+//! The per-node task context in which openraft and the core run inside the simulation.
 //!
-//! Every task of a node carries its node's context: a seeded generator and a
-//! gate. A closed gate is a stopped process (SIGSTOP): none of the node's tasks
-//! is polled while the simulated time goes on, and all wake when it opens.
+//! Every task carries its node's seeded RNG and pause gate. Closing the gate acts like SIGSTOP:
+//! none of the node's tasks is polled while simulated time advances, and all are woken when it
+//! opens.
 //!
 //! ```text
 //! node::run -> NodeContext::scope(future)
-//!                 future -> quorate_core::spawn(child) -> the same context
+//!                 future -> quorate_core::spawn(child) -> inherits the context
 //! ```
 
 use std::cell::RefCell;
@@ -21,58 +21,58 @@ use quorate_core::{TaskContext, set_context_provider};
 use quorate_model::ids::Timestamp;
 
 use crate::clock::SimClock;
+use crate::cpu::SimCpu;
 use crate::panics;
-use crate::processor::Processor;
 use crate::simulation::TICK;
 use quorate_checkers::rng::Rng;
 
 thread_local! {
-    /// The node whose task is being polled on this thread. Set for the length
-    /// of one poll, so that two simulations on two threads never mix.
+    /// The node whose task is being polled on this thread. Set only for the duration of a poll, so
+    /// that nodes and concurrent simulations never share a context.
     static CURRENT: RefCell<Option<NodeContext>> = const { RefCell::new(None) };
 }
 
-/// What all tasks of one life of a node share.
+/// State shared by all tasks of one incarnation of a node.
 #[derive(Clone)]
 pub struct NodeContext {
     rng: Arc<Mutex<Rng>>,
-    gate: Arc<Gate>,
+    gate: Arc<PauseGate>,
     clock: Arc<SimClock>,
-    processor: Option<Arc<Processor>>,
+    cpu: Option<Arc<SimCpu>>,
     after_poll: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl NodeContext {
-    pub fn new(rng: Rng, gate: Arc<Gate>) -> Self {
+    pub fn new(rng: Rng, gate: Arc<PauseGate>) -> Self {
         set_context_provider(|| Box::new(Self::current()));
         Self {
             rng: Arc::new(Mutex::new(rng)),
             gate,
             clock: Arc::default(),
-            processor: None,
+            cpu: None,
             after_poll: Arc::new(|| ()),
         }
     }
 
-    /// The wall clock is that of the machine.
+    /// Uses the machine's wall clock, which outlives this incarnation.
     pub fn with_clock(self, clock: Arc<SimClock>) -> Self {
         Self { clock, ..self }
     }
 
-    /// Without one, computing takes no simulated time.
-    pub fn with_processor(self, processor: Option<Arc<Processor>>) -> Self {
-        Self { processor, ..self }
+    /// Charges task polls to a simulated CPU. Without one, computation takes no simulated time.
+    pub fn with_cpu(self, cpu: Option<Arc<SimCpu>>) -> Self {
+        Self { cpu, ..self }
     }
 
-    /// Calls `look` whenever one of the node's tasks did something.
-    pub fn after_each_poll(self, look: impl Fn() + Send + Sync + 'static) -> Self {
+    /// Calls `callback` after every poll of one of the node's tasks.
+    pub fn after_each_poll(self, callback: impl Fn() + Send + Sync + 'static) -> Self {
         Self {
-            after_poll: Arc::new(look),
+            after_poll: Arc::new(callback),
             ..self
         }
     }
 
-    /// Runs `future`, and all it spawns, as this node.
+    /// Runs `future`, and every task that it spawns, in this context.
     pub fn scope<F: Future>(&self, future: F) -> Scoped<F> {
         Scoped {
             context: self.clone(),
@@ -86,20 +86,20 @@ impl NodeContext {
         cx: &mut Context<'_>,
         mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
-        if self.gate.is_closed_for(cx.waker()) {
+        if self.gate.park_if_closed(cx.waker()) {
             return Poll::Pending;
         }
-        let _entered = Entered::new(self);
-        let mut poll = || panics::poll(|| poll(cx));
-        let polled = match &self.processor {
-            Some(processor) => processor.run(&self.gate, TICK, poll),
+        let _guard = ContextGuard::new(self);
+        let mut poll = || panics::poll_catching(|| poll(cx));
+        let result = match &self.cpu {
+            Some(cpu) => cpu.run(&self.gate, TICK, poll),
             None => poll(),
         };
         (self.after_poll)();
-        polled
+        result
     }
 
-    /// The context of the task that is running.
+    /// Returns the context of the running task. Panics outside a simulated node.
     pub fn current() -> Self {
         let current = CURRENT.with_borrow(Clone::clone);
         assert!(current.is_some(), "not inside a simulated node");
@@ -111,9 +111,9 @@ impl NodeContext {
         self.clock.now()
     }
 
-    /// Draws from the node's generator.
-    pub fn draw<T>(&self, from: impl FnOnce(&mut Rng) -> T) -> T {
-        from(&mut lock(&self.rng))
+    /// Calls `f` with the node's RNG.
+    pub fn with_rng<T>(&self, f: impl FnOnce(&mut Rng) -> T) -> T {
+        f(&mut lock(&self.rng))
     }
 }
 
@@ -125,41 +125,42 @@ impl fmt::Debug for NodeContext {
 
 /// Open while the node runs, closed while it is paused.
 #[derive(Debug, Default)]
-pub struct Gate {
+pub struct PauseGate {
     state: Mutex<GateState>,
 }
 
 #[derive(Debug, Default)]
 struct GateState {
     closed: bool,
-    waiting: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
-impl Gate {
+impl PauseGate {
     pub fn close(&self) {
         lock(&self.state).closed = true;
     }
 
     pub fn open(&self) {
-        let waiting = {
+        let wakers = {
             let mut state = lock(&self.state);
             state.closed = false;
-            std::mem::take(&mut state.waiting)
+            std::mem::take(&mut state.wakers)
         };
-        for waker in waiting {
+        for waker in wakers {
             waker.wake();
         }
     }
 
-    /// Forgets the tasks of a life that ended while the gate was closed.
+    /// Opens the gate without waking anything, discarding the wakers of a killed process.
     pub fn reset(&self) {
         *lock(&self.state) = GateState::default();
     }
 
-    fn is_closed_for(&self, waker: &Waker) -> bool {
+    /// Returns whether the gate is closed, and if so registers `waker` for when it opens.
+    fn park_if_closed(&self, waker: &Waker) -> bool {
         let mut state = lock(&self.state);
         if state.closed {
-            state.waiting.push(waker.clone());
+            state.wakers.push(waker.clone());
         }
         state.closed
     }
@@ -181,9 +182,9 @@ impl<F> fmt::Debug for Scoped<F> {
 impl<F: Future> Future for Scoped<F> {
     type Output = F::Output;
 
-    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<F::Output> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let Self { context, future } = &mut *self;
-        context.poll(task, |task| future.as_mut().poll(task))
+        context.poll(cx, |cx| future.as_mut().poll(cx))
     }
 }
 
@@ -193,31 +194,31 @@ impl TaskContext for NodeContext {
     }
 
     fn random_u64(&self) -> u64 {
-        self.draw(Rng::draw)
+        self.with_rng(Rng::next_u64)
     }
 }
 
-/// Restores the former context also when a poll panics.
-struct Entered {
-    former: Option<NodeContext>,
+/// Sets the current context and restores the previous one on drop, even if the poll panics.
+struct ContextGuard {
+    previous: Option<NodeContext>,
 }
 
-impl Entered {
+impl ContextGuard {
     fn new(context: &NodeContext) -> Self {
         Self {
-            former: CURRENT.replace(Some(context.clone())),
+            previous: CURRENT.replace(Some(context.clone())),
         }
     }
 }
 
-impl Drop for Entered {
+impl Drop for ContextGuard {
     fn drop(&mut self) {
-        CURRENT.set(self.former.take());
+        CURRENT.set(self.previous.take());
     }
 }
 
-/// A panic inside a simulated node fails the run by itself; a lock it held must
-/// not hide that behind a second panic.
+/// Locks `mutex`, ignoring poisoning. A panic in a node already fails the run, and must not be
+/// hidden by a second panic.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -233,8 +234,8 @@ mod tests {
 
     use super::*;
 
-    /// Counts on a spawned task, one a millisecond.
-    async fn count(counter: Arc<AtomicU64>) {
+    /// Increments `counter` every millisecond on a spawned task.
+    async fn run_counter(counter: Arc<AtomicU64>) {
         let child = quorate_core::spawn(async move {
             loop {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -245,30 +246,30 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_gate_stops_all_tasks_and_they_go_on_when_it_opens() {
-        let (gate, counter) = (Arc::<Gate>::default(), Arc::<AtomicU64>::default());
+    fn closed_gate_pauses_spawned_tasks_until_opened() {
+        let (gate, counter) = (Arc::<PauseGate>::default(), Arc::<AtomicU64>::default());
         let context = NodeContext::new(Rng::new(1), gate.clone());
         let mut sim = turmoil::Builder::new().rng_seed(1).build();
-        let counted = counter.clone();
+        let host_counter = counter.clone();
         sim.host("node", move || {
-            let future = context.scope(count(counted.clone()));
+            let future = context.scope(run_counter(host_counter.clone()));
             async {
                 future.await;
                 Ok(())
             }
         });
-        let mut steps = |count: usize| {
+        let mut run_steps = |count: usize| {
             for _ in 0..count {
                 sim.step().unwrap();
             }
             counter.load(Ordering::Relaxed)
         };
-        let before = steps(100);
+        let before = run_steps(100);
         assert!(before > 50);
         gate.close();
-        assert_eq!(steps(100), before);
+        assert_eq!(run_steps(100), before);
         gate.open();
-        let after = steps(100);
+        let after = run_steps(100);
         assert!(
             (before + 50..=before + 101).contains(&after),
             "{before} to {after}"
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn openraft_draws_from_the_seed_of_the_node() {
+    fn openraft_uses_node_rng() {
         let draws = |seed| {
             let context = NodeContext::new(Rng::new(seed), Arc::default());
             futures::executor::block_on(context.scope(async {

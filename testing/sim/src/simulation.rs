@@ -1,4 +1,5 @@
-//! Time and network, as both kinds of runs have them.
+//! Turmoil setup shared by the scenarios: the simulation's tick and latency, and how network faults
+//! are applied to it.
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -6,17 +7,17 @@ use std::time::{Duration, SystemTime};
 
 use crate::clock::EPOCH;
 use crate::fault::Conditions;
-use crate::network::Weather;
+use crate::network::NetworkFaults;
 use quorate_checkers::rng::Rng;
 
-/// The grain of simulated time, and the least latency: what is sent in one step
-/// arrives in a later one, so that nothing arrives before it was sent.
+/// The resolution of simulated time and the minimum latency. A message always arrives in a later
+/// step than the one in which it was sent.
 pub const TICK: Duration = Duration::from_millis(2);
 const MAX_LATENCY: Duration = Duration::from_millis(6);
 
 pub fn build(rng: &mut Rng) -> turmoil::Sim<'static> {
     turmoil::Builder::new()
-        .rng_seed(rng.draw())
+        .rng_seed(rng.next_u64())
         .epoch(SystemTime::UNIX_EPOCH + EPOCH)
         .tick_duration(TICK)
         .simulation_duration(Duration::MAX)
@@ -27,32 +28,33 @@ pub fn build(rng: &mut Rng) -> turmoil::Sim<'static> {
         .build()
 }
 
-/// `paths` are all ways from one machine to another.
-pub fn change_network<P: IntoIterator<Item = (IpAddr, IpAddr)>>(
+/// Applies the network differences between two fault conditions. `paths` returns all address pairs
+/// that lead from one machine to another.
+pub fn apply_network_conditions<P: IntoIterator<Item = (IpAddr, IpAddr)>>(
     sim: &turmoil::Sim<'_>,
-    weather: &Weather,
-    (now, next): (&Conditions, &Conditions),
+    faults: &NetworkFaults,
+    (previous, next): (&Conditions, &Conditions),
     paths: impl Fn(u64, u64) -> P,
 ) {
-    let cut = |cuts: &Conditions, others: &Conditions| {
-        let cuts = cuts.cuts.difference(&others.cuts);
-        let ways = cuts.flat_map(|(from, to)| paths(*from, *to));
-        ways.collect::<Vec<_>>()
+    let blocked_only_in = |conditions: &Conditions, baseline: &Conditions| {
+        let links = conditions.blocked_links.difference(&baseline.blocked_links);
+        let address_pairs = links.flat_map(|(from, to)| paths(*from, *to));
+        address_pairs.collect::<Vec<_>>()
     };
-    for (from, to) in cut(next, now) {
+    for (from, to) in blocked_only_in(next, previous) {
         sim.partition_oneway(from, to);
     }
-    for (from, to) in cut(now, next) {
+    for (from, to) in blocked_only_in(previous, next) {
         sim.repair_oneway(from, to);
     }
-    if next.delay_ms != now.delay_ms {
+    if next.delay_ms != previous.delay_ms {
         let latency = next.delay_ms.map_or(MAX_LATENCY, Duration::from_millis);
         sim.set_max_message_latency(latency.max(TICK));
     }
-    weather
+    faults
         .loss_permille
         .store(next.loss_permille, Ordering::Relaxed);
-    weather
+    faults
         .duplicate_permille
         .store(next.duplicate_permille, Ordering::Relaxed);
 }

@@ -1,4 +1,5 @@
-//! Tier runs on the command line.
+//! Command-line driver for the core membership simulation (`--tier`). Runs a range of seeds,
+//! shrinks each failing plan and prints the totals.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -7,86 +8,89 @@ use quorate_model::mutant::ActiveMutant;
 use quorate_sim::oracle::Violation;
 use quorate_sim::runner;
 use quorate_sim::tier::cluster::TierOutcome;
+use quorate_sim::tier::coverage::TierCoverage;
 use quorate_sim::tier::plan::TierPlan;
-use quorate_sim::tier::reach::TierReach;
 
 use crate::{Arguments, exit_code};
 
+/// Statistics accumulated over all runs.
 #[derive(Debug, Default)]
 struct Totals {
     runs: u64,
     failures: u64,
     simulated: Duration,
-    slowest: Duration,
-    reach: TierReach,
+    max_settle_time: Duration,
+    coverage: TierCoverage,
 }
 
-pub(crate) fn run(arguments: &Arguments, planted: ActiveMutant) -> ExitCode {
+/// Runs the requested seeds with `mutant` (an injected bug, if any) enabled.
+pub(crate) fn run(arguments: &Arguments, mutant: ActiveMutant) -> ExitCode {
     let (first, last) = (*arguments.seeds.start(), *arguments.seeds.end());
-    let make = |seed| TierPlan {
-        planted,
+    let plan_for_seed = |seed| TierPlan {
+        mutant,
         ..match arguments.first_starts {
-            true => TierPlan::first_start(seed),
+            true => TierPlan::bootstrap(seed),
             false => TierPlan::new(seed),
         }
     };
     if first == last && arguments.verbose {
-        let plan = make(first);
-        let outcome = runner::run_tier(&plan, true);
-        print_story(&plan, &outcome);
+        let plan = plan_for_seed(first);
+        let outcome = runner::run_membership(&plan, true);
+        print_full_run(&plan, &outcome);
         return exit_code(u64::from(outcome.violation.is_some()));
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut totals = Totals::default();
-    runner::run_tier_seeds(
+    runner::run_membership_seeds(
         first..=last,
         arguments.jobs.max(1),
-        make,
+        plan_for_seed,
         |seed, outcome| {
             totals.add(&outcome);
             if arguments.verbose {
                 print_outcome(seed, &outcome);
             }
             if let Some(violation) = &outcome.violation {
-                tell_failure(&make(seed), &outcome, violation);
+                report_failure(&plan_for_seed(seed), &outcome, violation);
             }
             outcome.violation.is_none() || arguments.keep_going
         },
     );
-    totals.print(began.elapsed());
+    totals.print(started_at.elapsed());
     exit_code(totals.failures)
 }
 
-fn tell_failure(plan: &TierPlan, outcome: &TierOutcome, violation: &Violation) {
+/// Prints a failed run, then the smallest plan found that violates the same invariant.
+fn report_failure(plan: &TierPlan, outcome: &TierOutcome, violation: &Violation) {
     println!("FAILED");
     print_outcome(plan.seed, outcome);
-    println!("the shortest story that fails:");
-    let (plan, outcome) = runner::shorten_tier(plan, violation.invariant);
-    print_story(&plan, &outcome);
+    println!("minimal failing run:");
+    let (plan, outcome) = runner::shrink_membership(plan, violation.invariant);
+    print_full_run(&plan, &outcome);
 }
 
-fn print_story(plan: &TierPlan, outcome: &TierOutcome) {
+fn print_full_run(plan: &TierPlan, outcome: &TierOutcome) {
     print!("{plan}");
-    outcome.story.iter().for_each(|line| println!("{line}"));
+    outcome.event_log.iter().for_each(|line| println!("{line}"));
     print_outcome(plan.seed, outcome);
 }
 
 fn print_outcome(seed: u64, outcome: &TierOutcome) {
-    let settled = outcome.settled.map_or_else(
+    let settle_text = outcome.settle_time.map_or_else(
         || "did not settle".to_owned(),
-        |settled| format!("settled in {:.2} s", settled.as_secs_f64()),
+        |settle_time| format!("settled in {:.2} s", settle_time.as_secs_f64()),
     );
     println!(
-        "tier seed {seed}: trace {:016x}, {} events, {} writes, {:.1} s, {settled}",
-        outcome.trace,
-        outcome.events,
-        outcome.reach.writes,
+        "tier seed {seed}: trace {:016x}, {} events, {} writes, {:.1} s, {settle_text}",
+        outcome.trace_hash,
+        outcome.event_count,
+        outcome.coverage.writes,
         outcome.simulated.as_secs_f64(),
     );
     if let Some(violation) = &outcome.violation {
-        let at = violation.at as f64 / 1e6;
+        let seconds = violation.at as f64 / 1e6;
         println!(
-            "  {} at {at:.3} s: {}",
+            "  {} at {seconds:.3} s: {}",
             violation.invariant, violation.detail
         );
     }
@@ -97,20 +101,22 @@ impl Totals {
         self.runs += 1;
         self.failures += u64::from(outcome.violation.is_some());
         self.simulated += outcome.simulated;
-        self.slowest = self.slowest.max(outcome.settled.unwrap_or_default());
-        self.reach += &outcome.reach;
+        self.max_settle_time = self
+            .max_settle_time
+            .max(outcome.settle_time.unwrap_or_default());
+        self.coverage += &outcome.coverage;
     }
 
-    fn print(&self, took: Duration) {
+    fn print(&self, elapsed: Duration) {
         println!(
-            "{} tier runs, {} failed; {:.0} s simulated; slowest to settle {:.2} s; \
-             {:.0} runs a minute",
+            "{} tier runs, {} failed; {:.0} s simulated; max settle time {:.2} s; \
+             {:.0} runs per minute",
             self.runs,
             self.failures,
             self.simulated.as_secs_f64(),
-            self.slowest.as_secs_f64(),
-            self.runs as f64 / took.as_secs_f64() * 60.0,
+            self.max_settle_time.as_secs_f64(),
+            self.runs as f64 / elapsed.as_secs_f64() * 60.0,
         );
-        println!("reached: {}", self.reach);
+        println!("coverage: {}", self.coverage);
     }
 }

@@ -1,4 +1,5 @@
-//! One number for a whole run: equal seeds must give equal traces.
+//! Hashes all events of a run into one value. Equal seeds must produce equal hashes, which is how
+//! tests check that the simulation is deterministic.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -7,25 +8,25 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::event::Event;
 
-/// The hash over all events so far, their times included.
+/// Running hash of all events so far, including their timestamps.
 #[derive(Clone, Default)]
 pub struct Trace {
     hasher: Xxh3,
-    events: u64,
+    event_count: u64,
 }
 
 impl Trace {
     pub fn record(&mut self, event: &Event) {
         event.hash(&mut self.hasher);
-        self.events += 1;
+        self.event_count += 1;
     }
 
     pub fn hash(&self) -> u64 {
         self.hasher.finish()
     }
 
-    pub fn events(&self) -> u64 {
-        self.events
+    pub fn event_count(&self) -> u64 {
+        self.event_count
     }
 }
 
@@ -35,7 +36,7 @@ impl fmt::Debug for Trace {
             formatter,
             "{:016x} over {} events",
             self.hash(),
-            self.events
+            self.event_count
         )
     }
 }

@@ -1,5 +1,7 @@
-//! What clients ask of the cluster: one task each, on the node it is connected
-//! to. Objects change every few seconds, so that no search gets long.
+//! Client workload of the Raft scenario: tasks that issue random reads, writes and client ID claims
+//! to their local core and record them in the history.
+//!
+//! Clients move to fresh objects every few seconds, which keeps each linearizability search short.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,79 +15,85 @@ use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
 
-use crate::history::{Action, Answer, Object, Outcome};
-use crate::names;
+use crate::history::{Action, Object, Outcome, Response};
 use crate::node::World;
+use crate::object_names;
 use crate::runtime::lock;
-use quorate_checkers::linearizable::claims::{Holding, Life};
+use quorate_checkers::linearizable::claims::{NodeIncarnation, Ownership};
 use quorate_checkers::rng::Rng;
 
+/// How long clients use one set of objects.
 const WINDOW_MS: u64 = 2_500;
-/// Numbers of objects in one window; more than any window uses.
-const WINDOW_OBJECTS: u64 = 32;
-const CLIENT_IDS: u64 = 2;
+/// Object numbers reserved per window; more than any window uses.
+const OBJECTS_PER_WINDOW: u64 = 32;
+const CLIENT_IDS_PER_WINDOW: u64 = 2;
 
-/// One client of one life of a node.
+/// A workload client, bound to one incarnation of a node.
 pub struct Client {
     world: Arc<World>,
     core: Core,
-    life: Life,
+    process: NodeIncarnation,
     rng: Rng,
-    /// Counted over the whole cluster; decides which objects it shares with
-    /// which others.
-    number: u64,
-    /// The last epoch it heard of, by client id.
+    /// Cluster-wide index of this client, which determines the objects that it shares with others.
+    index: u64,
+    /// The last known ownership epoch of each MQTT client ID.
     epochs: BTreeMap<u32, Option<u64>>,
 }
 
 impl std::fmt::Debug for Client {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_tuple("Client").field(&self.number).finish()
+        formatter.debug_tuple("Client").field(&self.index).finish()
     }
 }
 
 impl Client {
-    pub fn new(world: Arc<World>, core: Core, life: Life, number: u64, rng: Rng) -> Self {
+    pub fn new(
+        world: Arc<World>,
+        core: Core,
+        process: NodeIncarnation,
+        index: u64,
+        rng: Rng,
+    ) -> Self {
         Self {
             world,
             core,
-            life,
+            process,
             rng,
-            number,
+            index,
             epochs: BTreeMap::new(),
         }
     }
 
     pub async fn run(mut self) {
-        while self.world.is_loading() {
-            let action = self.choose();
+        while self.world.is_load_phase() {
+            let action = self.choose_action();
             self.perform(action).await;
-            let think = self.rng.below(self.world.plan.load.think_ms + 1);
-            tokio::time::sleep(Duration::from_millis(think)).await;
+            let think_ms = self.rng.below(self.world.plan.load.think_ms + 1);
+            tokio::time::sleep(Duration::from_millis(think_ms)).await;
         }
     }
 
-    /// Writes and reads until both are answered: how recovery is seen.
-    pub async fn probe(&mut self) {
-        let object = Object::Setting(u32::MAX - self.life.node as u32);
+    /// Retries until a write and a read both succeed, which shows that the node has recovered.
+    pub async fn probe_until_available(&mut self) {
+        let object = Object::Setting(u32::MAX - self.process.node as u32);
         loop {
             let value = lock(&self.world.oracle).unique_value();
-            let written = self.perform(Action::Write(object, Some(value))).await;
-            if written.is_some() && self.perform(Action::Read(object)).await.is_some() {
+            let write_response = self.perform(Action::Write(object, Some(value))).await;
+            if write_response.is_some() && self.perform(Action::Read(object)).await.is_some() {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// Tells the cluster of this life, until it is heard.
-    pub async fn announce(&mut self) {
-        while self.perform(Action::Announce).await != Some(Answer::Done) {
+    /// Registers this incarnation with the cluster, retrying until it succeeds.
+    pub async fn register_incarnation(&mut self) {
+        while self.perform(Action::MemberUp).await != Some(Response::Done) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    fn choose(&mut self) -> Action {
+    fn choose_action(&mut self) -> Action {
         let load = self.world.plan.load;
         let roll = self.rng.below(100);
         if roll < load.claim_percent {
@@ -103,125 +111,133 @@ impl Client {
             return Action::Write(object, None);
         }
         let value = match object {
-            Object::Route(_, node) if node != self.life.node => return Action::Read(object),
-            Object::Route(..) => self.life.incarnation,
+            Object::Route(_, node) if node != self.process.node => return Action::Read(object),
+            Object::Route(..) => self.process.incarnation,
             _ => lock(&self.world.oracle).unique_value(),
         };
         Action::Write(object, Some(value))
     }
 
     fn choose_claim(&mut self) -> Action {
-        let slot = self.rng.below(CLIENT_IDS);
-        let client = self.numbered(slot);
-        let known = self.epochs.get(&client).copied().flatten();
+        let slot = self.rng.below(CLIENT_IDS_PER_WINDOW);
+        let client = self.object_number(slot);
+        let known_epoch = self.epochs.get(&client).copied().flatten();
         match self.rng.below(10) {
             0..=2 => Action::Read(Object::Client(client)),
             3 => Action::ReadStale(Object::Client(client)),
-            4..=5 if known.is_some() => Action::Release {
+            4..=5 if known_epoch.is_some() => Action::Release {
                 client,
-                epoch: known.unwrap_or_default(),
+                epoch: known_epoch.unwrap_or_default(),
             },
             _ => Action::Claim {
                 client,
-                expected: known,
+                expected: known_epoch,
             },
         }
     }
 
-    /// Neighbours in the numbering share objects: about four clients on each.
+    /// Picks an object. Clients with adjacent indices share objects, about four clients per object.
     fn choose_object(&mut self) -> Object {
         let plan = &self.world.plan;
         let groups = (plan.nodes().len() as u64 * plan.load.clients_per_node / 2).max(2);
         let nodes = plan.nodes();
-        let slot = (self.number + self.rng.below(2)) % groups;
-        let number = self.numbered(slot);
+        let slot = (self.index + self.rng.below(2)) % groups;
+        let number = self.object_number(slot);
         match self.rng.below(4) {
             0 | 1 => Object::Setting(number),
             2 => Object::Retained(number),
-            _ if self.rng.percent(50) => Object::Route(number, self.life.node),
+            _ if self.rng.percent(50) => Object::Route(number, self.process.node),
             _ => Object::Route(number, *self.rng.pick(&nodes)),
         }
     }
 
-    fn numbered(&self, slot: u64) -> u32 {
+    /// Returns the number of the object at `slot` in the current time window.
+    fn object_number(&self, slot: u64) -> u32 {
         let now_ms = lock(&self.world.oracle).now() / 1_000;
-        (now_ms / WINDOW_MS * WINDOW_OBJECTS + slot) as u32
+        (now_ms / WINDOW_MS * OBJECTS_PER_WINDOW + slot) as u32
     }
 
-    /// Does it and records what came of it; the answer, if there was one.
-    async fn perform(&mut self, action: Action) -> Option<Answer> {
+    /// Executes `action`, records it in the history and returns the response, if any.
+    async fn perform(&mut self, action: Action) -> Option<Response> {
         let action = match action {
-            // Only the node itself speaks for its routes.
-            Action::Write(object @ Object::Route(_, node), _) if node != self.life.node => {
+            // A node can write only its own routes.
+            Action::Write(object @ Object::Route(_, node), _) if node != self.process.node => {
                 Action::Read(object)
             }
             other => other,
         };
-        let id = lock(&self.world.oracle).invoke(self.life, action);
+        let id = lock(&self.world.oracle).invoke(self.process, action);
         let result = match action {
             Action::Read(object) => self.read(object).await,
             Action::ReadStale(object) => self.read_stale(object),
             Action::Write(..)
             | Action::Claim { .. }
             | Action::Release { .. }
-            | Action::Announce => self.propose(command(action, self.life, &self.world)).await,
+            | Action::MemberUp => {
+                self.propose(to_command(action, self.process, &self.world))
+                    .await
+            }
         };
         let mut oracle = lock(&self.world.oracle);
         let at = oracle.now();
         let outcome = match result {
-            Ok((revision, answer)) => Outcome::Answered {
+            Ok((revision, response)) => Outcome::Acknowledged {
                 at,
                 revision: revision.get(),
-                answer,
+                response,
             },
-            Err(Effect::None) => Outcome::Failed { at },
-            Err(Effect::Unknown) => Outcome::Unknown { at },
+            Err(FailureEffect::None) => Outcome::Failed { at },
+            Err(FailureEffect::Unknown) => Outcome::Unknown { at },
         };
         oracle.complete(id, outcome);
         drop(oracle);
-        let answer = result.ok().map(|(_, answer)| answer);
-        self.learn(action, answer);
-        answer
+        let response = result.ok().map(|(_, response)| response);
+        self.update_known_epoch(action, response);
+        response
     }
 
-    async fn propose(&self, command: Command) -> Result<(Revision, Answer), Effect> {
-        let committed = self.core.propose(command).await.map_err(effect_of)?;
-        let answer = match committed.reply {
-            Reply::Done | Reply::Subscribed { .. } | Reply::Appended { .. } => Answer::Done,
+    async fn propose(&self, command: Command) -> Result<(Revision, Response), FailureEffect> {
+        let committed = self.core.propose(command).await.map_err(failure_effect)?;
+        let response = match committed.reply {
+            Reply::Done | Reply::Subscribed { .. } | Reply::Appended { .. } => Response::Done,
             Reply::Claimed { epoch }
-            | Reply::Inherited { epoch, .. }
-            | Reply::Entered(SessionGrant { epoch, .. }) => Answer::Claimed(epoch.revision().get()),
-            Reply::Rejected(Rejection::ClaimLost { current }) => {
-                Answer::Lost(current.map(|epoch| epoch.revision().get()))
+            | Reply::ClaimedWithPreviousWill { epoch, .. }
+            | Reply::SessionClaimed(SessionGrant { epoch, .. }) => {
+                Response::Claimed(epoch.revision().get())
             }
-            // Nothing else of the workload is ever refused by the state, but a
-            // refusal may come from the fence around an old life.
-            Reply::Rejected(_) | Reply::Awaited => return Err(Effect::Unknown),
+            Reply::Rejected(Rejection::ClaimLost { current }) => {
+                Response::ClaimLost(current.map(|epoch| epoch.revision().get()))
+            }
+            // The only other rejection of this workload's commands is for a superseded incarnation.
+            Reply::Rejected(_) | Reply::HandoverPending => return Err(FailureEffect::Unknown),
         };
-        Ok((committed.revision, answer))
+        Ok((committed.revision, response))
     }
 
-    async fn read(&self, object: Object) -> Result<(Revision, Answer), Effect> {
-        let read = self.core.read(move |state| look_up(state, object)).await;
-        let read = read.map_err(|_| Effect::None)?;
+    async fn read(&self, object: Object) -> Result<(Revision, Response), FailureEffect> {
+        let read = self
+            .core
+            .read(move |state| read_object(state, object))
+            .await;
+        let read = read.map_err(|_| FailureEffect::None)?;
         Ok((read.revision, read.value))
     }
 
-    fn read_stale(&self, object: Object) -> Result<(Revision, Answer), Effect> {
-        let stale = self.core.read_stale(|state| look_up(state, object));
+    fn read_stale(&self, object: Object) -> Result<(Revision, Response), FailureEffect> {
+        let stale = self.core.read_stale(|state| read_object(state, object));
         Ok((stale.revision, stale.value))
     }
 
-    fn learn(&mut self, action: Action, answer: Option<Answer>) {
-        let (client, epoch) = match (action, answer) {
-            (Action::Claim { client, .. }, Some(Answer::Claimed(epoch))) => (client, Some(epoch)),
+    fn update_known_epoch(&mut self, action: Action, response: Option<Response>) {
+        let (client, epoch) = match (action, response) {
+            (Action::Claim { client, .. }, Some(Response::Claimed(epoch))) => (client, Some(epoch)),
             (
                 Action::Claim { client, .. } | Action::Release { client, .. },
-                Some(Answer::Lost(current)),
+                Some(Response::ClaimLost(current)),
             ) => (client, current),
-            (Action::Release { client, .. }, Some(Answer::Done)) => (client, None),
-            (Action::Read(Object::Client(client)), Some(Answer::Holder(holding))) => {
-                (client, holding.map(|holding| holding.epoch))
+            (Action::Release { client, .. }, Some(Response::Done)) => (client, None),
+            (Action::Read(Object::Client(client)), Some(Response::Owner(owner))) => {
+                (client, owner.map(|owner| owner.epoch))
             }
             _ => return,
         };
@@ -229,122 +245,129 @@ impl Client {
     }
 }
 
-/// What an operation without an answer may have done.
+/// Whether a failed operation may have changed the state.
 #[derive(Debug, Clone, Copy)]
-enum Effect {
+enum FailureEffect {
     None,
     Unknown,
 }
 
-fn effect_of(error: ProposeError) -> Effect {
+fn failure_effect(error: ProposeError) -> FailureEffect {
     match error {
         ProposeError::NotSent
         | ProposeError::Overloaded
         | ProposeError::TooLarge { .. }
         | ProposeError::TooMany { .. }
-        | ProposeError::NoCommands => Effect::None,
+        | ProposeError::NoCommands => FailureEffect::None,
         ProposeError::Timeout | ProposeError::Rejected(_) | ProposeError::Stopped => {
-            Effect::Unknown
+            FailureEffect::Unknown
         }
     }
 }
 
-/// Whatever, of which packing does not make less.
-fn letters(count: usize, seed: u64) -> String {
+/// Returns random letters, as padding that compresses poorly.
+fn random_padding(count: usize, seed: u64) -> String {
     let mut rng = Rng::new(seed);
     let letter = |_| char::from(b'a' + rng.below(26) as u8);
     (0..count).map(letter).collect()
 }
 
-fn command(action: Action, life: Life, world: &World) -> Command {
+fn to_command(action: Action, process: NodeIncarnation, world: &World) -> Command {
     match action {
         Action::Write(Object::Setting(number), Some(value)) => Command::SetSetting {
-            key: names::setting(number),
-            value: format!("{value} {}", letters(world.plan.load.value_bytes, value)),
+            key: object_names::setting_key(number),
+            value: format!(
+                "{value} {}",
+                random_padding(world.plan.load.value_bytes, value)
+            ),
         },
         Action::Write(Object::Setting(number), None) => Command::RemoveSetting {
-            key: names::setting(number),
+            key: object_names::setting_key(number),
         },
         Action::Write(Object::Retained(number), Some(value)) => Command::Retain {
-            topic: names::topic(number),
-            message: names::message(value),
-            within: RetainedQuota::NONE,
+            topic: object_names::topic(number),
+            message: object_names::message(value),
+            quota: RetainedQuota::UNLIMITED,
         },
         Action::Write(Object::Retained(number), None) => Command::ClearRetained {
-            topic: names::topic(number),
+            topic: object_names::topic(number),
         },
         Action::Write(Object::Route(number, _), Some(_)) => Command::AddRoute {
-            filter: names::filter(number),
+            filter: object_names::filter(number),
         },
         Action::Write(Object::Route(number, _), None) => Command::RemoveRoute {
-            filter: names::filter(number),
+            filter: object_names::filter(number),
         },
         Action::Claim { client, expected } => Command::Claim {
-            client: names::client(client),
-            expected: expected.map(epoch),
+            client: object_names::client_id(client),
+            expected_epoch: expected.map(epoch_at),
         },
         Action::Release {
             client,
-            epoch: held,
+            epoch: owned_epoch,
         } => Command::Release {
-            client: names::client(client),
-            epoch: epoch(held),
+            client: object_names::client_id(client),
+            epoch: epoch_at(owned_epoch),
         },
-        Action::Announce => Command::MemberUp {
-            incarnation: quorate_model::ids::Incarnation::new(life.incarnation),
+        Action::MemberUp => Command::MemberUp {
+            incarnation: quorate_model::ids::Incarnation::new(process.incarnation),
             addresses: Vec::new(),
             version: "sim".to_owned(),
         },
         Action::Write(Object::Client(_), _) | Action::Read(_) | Action::ReadStale(_) => {
-            unreachable!("{action:?} is no command")
+            unreachable!("{action:?} has no corresponding command")
         }
     }
 }
 
-fn epoch(revision: u64) -> Epoch {
+fn epoch_at(revision: u64) -> Epoch {
     Epoch::new(Revision::new(revision))
 }
 
-/// What the state holds of an object, as histories tell it.
-pub fn look_up(state: &ClusterState, object: Object) -> Answer {
+/// Reads an object from the cluster state, in the form that the history records.
+pub fn read_object(state: &ClusterState, object: Object) -> Response {
     let view = state.view();
     match object {
-        Object::Setting(number) => Answer::Value(
-            view.setting(&names::setting(number))
-                .and_then(names::value_of_text),
+        Object::Setting(number) => Response::Value(
+            view.setting(&object_names::setting_key(number))
+                .and_then(object_names::parse_value),
         ),
-        Object::Retained(number) => Answer::Value(
-            view.retained(&names::topic(number))
-                .and_then(|retained| names::value_of_message(&retained.message)),
+        Object::Retained(number) => Response::Value(
+            view.retained(&object_names::topic(number))
+                .and_then(|retained| object_names::parse_message_value(&retained.message)),
         ),
         Object::Route(number, node) => {
-            let filter = names::filter(number);
+            let filter = object_names::filter(number);
             let node = NodeId::new(node);
-            Answer::Value(
+            Response::Value(
                 view.routes()
-                    .find(|(owner, found, _)| *owner == node && **found == filter)
+                    .find(|(owner, route_filter, _)| *owner == node && **route_filter == filter)
                     .map(|(_, _, incarnation)| incarnation.get()),
             )
         }
-        Object::Client(number) => Answer::Holder(holder(state, number)),
+        Object::Client(number) => Response::Owner(owner_of(state, number)),
     }
 }
 
-pub fn holder(state: &ClusterState, client: u32) -> Option<Holding> {
-    state.owner(&names::client(client)).map(|owner| Holding {
-        life: Life {
-            node: owner.node.get(),
-            incarnation: owner.incarnation.get(),
-        },
-        epoch: owner.epoch.revision().get(),
-    })
+pub fn owner_of(state: &ClusterState, client: u32) -> Option<Ownership> {
+    state
+        .owner(&object_names::client_id(client))
+        .map(|owner| Ownership {
+            owner: NodeIncarnation {
+                node: owner.node.get(),
+                incarnation: owner.incarnation.get(),
+            },
+            epoch: owner.epoch.revision().get(),
+        })
 }
 
-/// The client ids that may change hands at this time: those of this window and,
-/// for what was asked for earlier, of the two before.
-pub fn clients_at(now_ms: u64) -> Vec<u32> {
+/// Returns the client IDs whose owner may change at `now_ms`: those of the current window and, for
+/// requests still in flight, of the previous two.
+pub fn active_client_ids(now_ms: u64) -> Vec<u32> {
     let window = now_ms / WINDOW_MS;
     (window.saturating_sub(2)..=window)
-        .flat_map(|window| (0..CLIENT_IDS).map(move |slot| (window * WINDOW_OBJECTS + slot) as u32))
+        .flat_map(|window| {
+            (0..CLIENT_IDS_PER_WINDOW).map(move |slot| (window * OBJECTS_PER_WINDOW + slot) as u32)
+        })
         .collect()
 }

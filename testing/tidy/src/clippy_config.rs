@@ -1,5 +1,8 @@
-//! A `clippy.toml` in a crate's folder replaces the root one. What the root
-//! forbids must therefore stand in each of them again.
+//! Checks that every crate-level `clippy.toml` repeats all entries of the root one, because clippy
+//! uses it instead of the root file rather than merging the two.
+//!
+//! Pure crates (those without I/O, clocks or randomness) must have their own file, to ban those
+//! APIs.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +11,23 @@ use crate::layers::Layer;
 use crate::manifest::without_comment;
 use crate::tree::Tree;
 
-const FILE: &str = "clippy.toml";
+const FILE_NAME: &str = "clippy.toml";
 
-/// Key to entries. A list has one entry an item, named by its `path`; a plain
-/// value is its own single entry.
+/// Maps each key to its entries: the item paths of a list, or the single value of a scalar.
 type Config = BTreeMap<String, Vec<String>>;
 
 pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let root = tree.text(FILE).map(parse).unwrap_or_default();
+    let root = tree.text(FILE_NAME).map(parse).unwrap_or_default();
     for file in &tree.files {
-        let nested = file.path.ends_with(&format!("/{FILE}"));
-        if nested {
-            findings.extend(missing(&file.path, &root, &parse(&file.text)));
+        let is_nested = file.path.ends_with(&format!("/{FILE_NAME}"));
+        if is_nested {
+            findings.extend(missing_entries(&file.path, &root, &parse(&file.text)));
         }
     }
-    for layer in layers.iter().filter(|layer| layer.pure.is_some()) {
-        let path = format!("{}/{FILE}", layer.folder);
-        if tree.holds(layer.folder) && !tree.paths.contains(&path) {
+    for layer in layers.iter().filter(|layer| layer.pure_allowlist.is_some()) {
+        let path = format!("{}/{FILE_NAME}", layer.folder);
+        if tree.exists(layer.folder) && !tree.paths.contains(&path) {
             findings.push(Finding::new(
                 path,
                 0,
@@ -37,11 +39,14 @@ pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
     findings
 }
 
-fn missing(path: &str, root: &Config, nested: &Config) -> Vec<Finding> {
+fn missing_entries(path: &str, root: &Config, nested: &Config) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (key, entries) in root {
-        let known = nested.get(key).map(Vec::as_slice).unwrap_or_default();
-        for entry in entries.iter().filter(|entry| !known.contains(entry)) {
+        let nested_entries = nested.get(key).map(Vec::as_slice).unwrap_or_default();
+        for entry in entries
+            .iter()
+            .filter(|entry| !nested_entries.contains(entry))
+        {
             findings.push(Finding::new(
                 path,
                 0,
@@ -55,26 +60,26 @@ fn missing(path: &str, root: &Config, nested: &Config) -> Vec<Finding> {
 
 fn parse(text: &str) -> Config {
     let mut config = Config::new();
-    let mut list: Option<String> = None;
+    let mut open_list_key: Option<String> = None;
     for line in text.lines() {
         let line = without_comment(line).trim();
-        let (key, rest) = match (&list, line.split_once('=')) {
+        let (key, rest) = match (&open_list_key, line.split_once('=')) {
             (Some(key), _) => (key.clone(), line),
             (None, Some((key, rest))) => (key.trim().to_owned(), rest.trim()),
             (None, None) => continue,
         };
         let entries = config.entry(key.clone()).or_default();
-        if list.is_none() && !rest.starts_with('[') {
+        if open_list_key.is_none() && !rest.starts_with('[') {
             entries.push(rest.to_owned());
             continue;
         }
         entries.extend(item_paths(rest));
-        list = (!rest.ends_with(']')).then_some(key);
+        open_list_key = (!rest.ends_with(']')).then_some(key);
     }
     config
 }
 
-/// `{ path = "a::b", reason = ".." }` and plain `"a::b"`.
+/// Extracts the paths from items of the form `{ path = "a::b", reason = ".." }` or `"a::b"`.
 fn item_paths(text: &str) -> Vec<String> {
     if text.contains("path =") {
         text.split("path =")
@@ -99,31 +104,31 @@ mod tests {
     const ROOT: &str = "allow-unwrap-in-tests = true\ndisallowed-methods = [\n  \
                         { path = \"a::b\", reason = \"x\" },\n  \"c::d\", # why\n]\n";
 
-    fn found(nested: &str) -> Vec<String> {
-        let tree = Tree::of(&[("clippy.toml", ROOT), ("model/clippy.toml", nested)]);
+    fn problems(nested: &str) -> Vec<String> {
+        let tree = Tree::from_files(&[("clippy.toml", ROOT), ("model/clippy.toml", nested)]);
         check(&tree, LAYERS)
             .into_iter()
-            .map(|finding| finding.what)
+            .map(|finding| finding.problem)
             .collect()
     }
 
     #[test]
-    fn a_full_copy_with_more_is_fine() {
-        let more = ROOT.replace("]\n", "  \"e::f\",\n]\n");
-        assert!(found(&more).is_empty());
+    fn superset_of_root_config_is_accepted() {
+        let superset = ROOT.replace("]\n", "  \"e::f\",\n]\n");
+        assert!(problems(&superset).is_empty());
     }
 
     #[test]
-    fn each_entry_left_out_is_found() {
-        assert_eq!(found("").len(), 3);
-        assert_eq!(found(&ROOT.replace("\"a::b\"", "\"a::z\"")).len(), 1);
-        assert_eq!(found(&ROOT.replace("\"c::d\",", "")).len(), 1);
-        assert_eq!(found(&ROOT.replace("true", "false")).len(), 1);
+    fn each_missing_entry_is_reported() {
+        assert_eq!(problems("").len(), 3);
+        assert_eq!(problems(&ROOT.replace("\"a::b\"", "\"a::z\"")).len(), 1);
+        assert_eq!(problems(&ROOT.replace("\"c::d\",", "")).len(), 1);
+        assert_eq!(problems(&ROOT.replace("true", "false")).len(), 1);
     }
 
     #[test]
-    fn a_pure_crate_needs_the_file() {
-        let tree = Tree::of(&[("clippy.toml", ROOT), ("model/src/lib.rs", "")]);
+    fn pure_crate_without_config_is_reported() {
+        let tree = Tree::from_files(&[("clippy.toml", ROOT), ("model/src/lib.rs", "")]);
         let findings = check(&tree, LAYERS);
         assert_eq!(findings.len(), 1);
         assert_eq!(findings[0].path, "model/clippy.toml");

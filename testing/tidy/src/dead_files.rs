@@ -1,5 +1,5 @@
-//! Every Rust file is compiled: it is the root of a target, or a `mod` leads
-//! to it from one.
+//! Checks that every Rust file is compiled: it must be the root of a Cargo target, or be reachable
+//! from one through `mod` declarations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use crate::finding::Finding;
 use crate::tree::Tree;
 use crate::{manifest, rust_text};
 
-/// Folders whose own `.rs` files are targets that cargo finds by itself.
+/// Directories in which Cargo discovers targets automatically.
 const TARGET_FOLDERS: &[&str] = &["tests", "benches", "examples", "src/bin"];
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
@@ -15,32 +15,32 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
         .rust_files()
         .map(|file| (file.path.as_str(), file.text.as_str()))
         .collect();
-    let mut alive = BTreeSet::new();
-    let mut next: Vec<String> = roots(tree);
-    while let Some(path) = next.pop() {
+    let mut reachable = BTreeSet::new();
+    let mut pending: Vec<String> = target_roots(tree);
+    while let Some(path) = pending.pop() {
         let Some(source) = sources.get(path.as_str()) else {
             continue;
         };
-        if !alive.insert(path.clone()) {
+        if !reachable.insert(path.clone()) {
             continue;
         }
-        next.extend(children(&path, source));
+        pending.extend(child_candidates(&path, source));
     }
     sources
         .keys()
-        .filter(|path| !alive.contains(**path))
+        .filter(|path| !reachable.contains(**path))
         .map(|path| {
             Finding::new(
                 *path,
                 0,
-                "no module leads to this file, so nothing compiles it",
-                "add `mod` to its parent, or remove the file",
+                "this file is not reachable from any target, so it is never compiled",
+                "declare it with `mod` in its parent module, or remove the file",
             )
         })
         .collect()
 }
 
-fn roots(tree: &Tree) -> Vec<String> {
+fn target_roots(tree: &Tree) -> Vec<String> {
     let mut roots = Vec::new();
     for file in &tree.files {
         let Some(folder) = file.path.strip_suffix("/Cargo.toml") else {
@@ -52,74 +52,78 @@ fn roots(tree: &Tree) -> Vec<String> {
         for path in manifest::parse(&file.text).target_paths {
             roots.push(format!("{folder}/{path}"));
         }
-        for targets in TARGET_FOLDERS {
-            let prefix = format!("{folder}/{targets}/");
-            let inside = tree.paths.iter().filter_map(|path| {
+        for target_folder in TARGET_FOLDERS {
+            let prefix = format!("{folder}/{target_folder}/");
+            let discovered = tree.paths.iter().filter_map(|path| {
                 let rest = path.strip_prefix(&prefix)?;
                 let is_root = !rest.contains('/') || rest.split_once('/')?.1 == "main.rs";
                 is_root.then(|| path.clone())
             });
-            roots.extend(inside);
+            roots.extend(discovered);
         }
     }
     roots
 }
 
-/// The files that `mod name;` in `path` may mean; those that do not exist are
-/// dropped by the caller, and rustc reports them better.
-fn children(path: &str, source: &str) -> Vec<String> {
+/// Candidate files for the `mod name;` declarations in `path`. The caller skips those that do not
+/// exist, since rustc already reports missing modules.
+fn child_candidates(path: &str, source: &str) -> Vec<String> {
     let (folder, file) = path.rsplit_once('/').unwrap_or(("", path));
     let stem = file.trim_end_matches(".rs");
-    let mut found = Vec::new();
-    for module in modules(source) {
-        if let Some(explicit) = module.path {
-            found.push(normal(&format!("{folder}/{explicit}")));
+    let mut candidates = Vec::new();
+    for module in module_declarations(source) {
+        if let Some(explicit_path) = module.path {
+            candidates.push(normalize_path(&format!("{folder}/{explicit_path}")));
             continue;
         }
-        let inner = module.name;
-        // A root and a `mod.rs` own the folder that they stand in, another
-        // file the folder of its name. Which of both it is, cargo knows; a
-        // file that exists in either place is one that somebody meant.
-        for owner in [folder.to_owned(), format!("{folder}/{stem}")] {
-            found.push(format!("{owner}/{inner}.rs"));
-            found.push(format!("{owner}/{inner}/mod.rs"));
+        let name = module.name;
+        // Children of a target root or `mod.rs` are in the same directory; children of any other
+        // file are in a directory named after it. Accept both instead of working out which applies.
+        for directory in [folder.to_owned(), format!("{folder}/{stem}")] {
+            candidates.push(format!("{directory}/{name}.rs"));
+            candidates.push(format!("{directory}/{name}/mod.rs"));
         }
     }
-    found
+    candidates
 }
 
+/// A `mod name;` declaration or an `include!`.
 struct Module {
-    /// With the enclosing inline modules: `a/b` for `mod a { mod b; }`.
+    /// Includes the enclosing inline modules: `a/b` for `mod a { mod b; }`.
     name: String,
+    /// The file named by `#[path]` or `include!`.
     path: Option<String>,
 }
 
-fn modules(source: &str) -> Vec<Module> {
-    let mut found = Vec::new();
-    let mut inline: Vec<(String, usize)> = Vec::new();
+fn module_declarations(source: &str) -> Vec<Module> {
+    let mut declarations = Vec::new();
+    let mut inline_modules: Vec<(String, usize)> = Vec::new();
     let mut depth = 0_usize;
-    let mut explicit = None;
+    let mut explicit_path = None;
     for (line, original) in rust_text::lines(source).iter().zip(source.lines()) {
         let code = line.code.trim();
         if code.contains("#[path") || code.starts_with("include!") {
-            explicit = original.split('"').nth(1).map(str::to_owned);
+            explicit_path = original.split('"').nth(1).map(str::to_owned);
         }
         if code.starts_with("include!") {
-            let path = explicit.take();
-            found.extend(path.map(|path| Module {
+            let path = explicit_path.take();
+            declarations.extend(path.map(|path| Module {
                 name: String::new(),
                 path: Some(path),
             }));
         }
-        if let Some((name, opens)) = module_on(code) {
-            let mut parts: Vec<&str> = inline.iter().map(|(name, _)| name.as_str()).collect();
+        if let Some((name, is_inline)) = parse_mod_line(code) {
+            let mut parts: Vec<&str> = inline_modules
+                .iter()
+                .map(|(name, _)| name.as_str())
+                .collect();
             parts.push(name);
-            if opens {
-                inline.push((name.to_owned(), depth));
+            if is_inline {
+                inline_modules.push((name.to_owned(), depth));
             } else {
-                found.push(Module {
+                declarations.push(Module {
                     name: parts.join("/"),
-                    path: explicit.take(),
+                    path: explicit_path.take(),
                 });
             }
         }
@@ -128,25 +132,25 @@ fn modules(source: &str) -> Vec<Module> {
                 '{' => depth += 1,
                 '}' => {
                     depth = depth.saturating_sub(1);
-                    inline.retain(|(_, opened_at)| *opened_at < depth);
+                    inline_modules.retain(|(_, open_depth)| *open_depth < depth);
                 }
                 _ => {}
             }
         }
     }
-    found
+    declarations
 }
 
-/// `mod name;` and `mod name {`, with whatever visibility and attributes
-/// stand before it on the line.
-fn module_on(code: &str) -> Option<(&str, bool)> {
-    let at = rust_text::word_positions(code, "mod").next()?;
-    let before = code[..at].trim_end();
+/// Parses `mod name;` or `mod name {`, after any visibility and attributes on the same line.
+/// Returns the name and whether the module is inline.
+fn parse_mod_line(code: &str) -> Option<(&str, bool)> {
+    let offset = rust_text::word_positions(code, "mod").next()?;
+    let before = code[..offset].trim_end();
     if !(before.is_empty() || before.ends_with("pub") || before.ends_with([')', ']'])) {
         return None;
     }
-    let rest = code[at + 3..].trim_start();
-    let end = rest.find(|one| !rust_text::is_word(one))?;
+    let rest = code[offset + 3..].trim_start();
+    let end = rest.find(|character| !rust_text::is_word_char(character))?;
     match rest[end..].trim_start().chars().next()? {
         ';' => Some((&rest[..end], false)),
         '{' => Some((&rest[..end], true)),
@@ -154,7 +158,7 @@ fn module_on(code: &str) -> Option<(&str, bool)> {
     }
 }
 
-fn normal(path: &str) -> String {
+fn normalize_path(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {
@@ -172,17 +176,17 @@ fn normal(path: &str) -> String {
 mod tests {
     use super::*;
 
-    fn dead(files: &[(&str, &str)]) -> Vec<String> {
-        let mut all = vec![("a/Cargo.toml", "[[bin]]\npath = \"tools/x.rs\"\n")];
-        all.extend_from_slice(files);
-        check(&Tree::of(&all))
+    fn dead_files(files: &[(&str, &str)]) -> Vec<String> {
+        let mut all_files = vec![("a/Cargo.toml", "[[bin]]\npath = \"tools/x.rs\"\n")];
+        all_files.extend_from_slice(files);
+        check(&Tree::from_files(&all_files))
             .into_iter()
             .map(|finding| finding.path)
             .collect()
     }
 
     #[test]
-    fn whatever_a_module_leads_to_is_alive() {
+    fn reachable_files_are_accepted() {
         let files = [
             (
                 "a/src/lib.rs",
@@ -203,11 +207,11 @@ mod tests {
             ("a/tests/big/main.rs", ""),
             ("a/tools/x.rs", ""),
         ];
-        assert_eq!(dead(&files), Vec::<String>::new());
+        assert_eq!(dead_files(&files), Vec::<String>::new());
     }
 
     #[test]
-    fn a_file_without_a_module_is_dead() {
+    fn undeclared_files_are_reported() {
         let files = [
             (
                 "a/src/lib.rs",
@@ -218,7 +222,7 @@ mod tests {
             ("a/tests/common/mod.rs", ""),
         ];
         let expected = ["a/src/one.rs", "a/src/two.rs", "a/tests/common/mod.rs"];
-        assert_eq!(dead(&files), expected);
+        assert_eq!(dead_files(&files), expected);
     }
 
     #[test]
@@ -230,16 +234,16 @@ mod tests {
             ("a/b/tests/it/listed.rs", ""),
             ("a/b/tests/it/unlisted.rs", ""),
         ];
-        assert_eq!(dead(&files), ["a/b/tests/it/unlisted.rs"]);
+        assert_eq!(dead_files(&files), ["a/b/tests/it/unlisted.rs"]);
     }
 
     #[test]
-    fn an_inline_module_ends_at_its_brace() {
+    fn inline_module_ends_at_closing_brace() {
         let files = [
             ("a/src/lib.rs", "mod outer {\n    fn f() {}\n}\nmod after;"),
             ("a/src/after.rs", ""),
             ("a/src/outer/after.rs", ""),
         ];
-        assert_eq!(dead(&files), ["a/src/outer/after.rs"]);
+        assert_eq!(dead_files(&files), ["a/src/outer/after.rs"]);
     }
 }

@@ -1,28 +1,28 @@
-//! One breach of a rule: where, what, and how to mend it.
+//! A violation of a repository style rule: its location, the problem and a suggested fix.
 
 use std::fmt;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     pub path: String,
-    /// Counted from one; zero when the whole file is meant.
+    /// One-based line number, or zero if the finding applies to the whole file.
     pub line: usize,
-    pub what: String,
-    pub mend: String,
+    pub problem: String,
+    pub fix: String,
 }
 
 impl Finding {
     pub fn new(
         path: impl Into<String>,
         line: usize,
-        what: impl Into<String>,
-        mend: impl Into<String>,
+        problem: impl Into<String>,
+        fix: impl Into<String>,
     ) -> Self {
         Self {
             path: path.into(),
             line,
-            what: what.into(),
-            mend: mend.into(),
+            problem: problem.into(),
+            fix: fix.into(),
         }
     }
 }
@@ -30,23 +30,23 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.line == 0 {
-            write!(formatter, "{}: {}", self.path, self.what)?;
+            write!(formatter, "{}: {}", self.path, self.problem)?;
         } else {
-            write!(formatter, "{}:{}: {}", self.path, self.line, self.what)?;
+            write!(formatter, "{}:{}: {}", self.path, self.line, self.problem)?;
         }
-        write!(formatter, "\n    mend: {}", self.mend)
+        write!(formatter, "\n    fix: {}", self.fix)
     }
 }
 
-/// Panics with every finding at once, so that one run shows all there is to do.
+/// Panics if there are any findings, listing all of them so that one run shows everything to fix.
 pub fn assert_none(rule: &str, mut findings: Vec<Finding>) {
     findings.sort();
-    let list: Vec<String> = findings.iter().map(Finding::to_string).collect();
+    let messages: Vec<String> = findings.iter().map(Finding::to_string).collect();
     assert!(
-        list.is_empty(),
+        messages.is_empty(),
         "{rule}: {} finding(s)\n{}",
-        list.len(),
-        list.join("\n")
+        messages.len(),
+        messages.join("\n")
     );
 }
 
@@ -55,19 +55,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shows_place_fault_and_cure() {
-        let finding = Finding::new("core/src/lib.rs", 7, "a fault", "a cure");
+    fn display_shows_location_problem_and_fix() {
+        let finding = Finding::new("core/src/lib.rs", 7, "a problem", "a suggestion");
         assert_eq!(
             finding.to_string(),
-            "core/src/lib.rs:7: a fault\n    mend: a cure"
+            "core/src/lib.rs:7: a problem\n    fix: a suggestion"
         );
-        let whole = Finding::new("core/src/lib.rs", 0, "a fault", "a cure");
-        assert!(whole.to_string().starts_with("core/src/lib.rs: a fault"));
+        let whole_file = Finding::new("core/src/lib.rs", 0, "a problem", "a suggestion");
+        assert!(
+            whole_file
+                .to_string()
+                .starts_with("core/src/lib.rs: a problem")
+        );
     }
 
     #[test]
     #[should_panic(expected = "some rule: 1 finding(s)")]
-    fn a_finding_fails_the_test() {
+    fn assert_none_panics_on_finding() {
         assert_none("some rule", vec![Finding::new("a", 1, "b", "c")]);
     }
 }

@@ -1,11 +1,12 @@
-//! Which crate may use which, and what a pure crate may use at all.
+//! Checks the dependencies between workspace crates, and the external dependencies of pure crates
+//! (those without clocks, randomness, I/O or tasks).
 //!
 //! ```text
 //! model <- raft-store <- core <- sim      model <- mqtt <- broker
 //! model <- transport <- core, broker, replicant      node -> all
 //! ```
 //!
-//! `broker`, `core` and `replicant` never see each other; `wiring` connects them.
+//! `broker`, `core` and `replicant` never depend on each other; `wiring` connects them.
 
 use crate::finding::Finding;
 use crate::manifest::{self, Dependency};
@@ -20,9 +21,9 @@ pub struct Layer {
     pub may_use: &'static [&'static str],
     /// Additional crates that are allowed only as dev-dependencies.
     pub tests_may_use: &'static [&'static str],
-    /// Outside crates that it may use, if it is pure: everything else could
-    /// bring in a clock, randomness, a runtime or the network.
-    pub pure: Option<&'static [&'static str]>,
+    /// For a pure crate, the external crates that it may use. Any other could introduce a clock,
+    /// randomness, a runtime or network access. `None` means no restriction.
+    pub pure_allowlist: Option<&'static [&'static str]>,
 }
 
 impl Layer {
@@ -44,12 +45,12 @@ const fn layer(folder: &'static str, may_use: &'static [&'static str]) -> Layer 
         folder,
         may_use,
         tests_may_use: &[],
-        pure: None,
+        pure_allowlist: None,
     }
 }
 
 /// The crates that make up the `quorate` binary.
-const PARTS: &[&str] = &[
+const SERVER_CRATES: &[&str] = &[
     "model",
     "mqtt",
     "broker",
@@ -63,8 +64,8 @@ const PARTS: &[&str] = &[
     "admin",
 ];
 
-/// For measuring and testing from outside.
-const ALL: &[&str] = &[
+/// The crates that benchmarks and fuzz targets may use.
+const ALL_CRATES: &[&str] = &[
     "model",
     "mqtt",
     "broker",
@@ -87,7 +88,7 @@ pub const LAYERS: &[Layer] = &[
         folder: "model",
         may_use: &[],
         tests_may_use: &[],
-        pure: Some(&[
+        pure_allowlist: Some(&[
             "bytes",
             "foldhash",
             "hashbrown",
@@ -102,13 +103,13 @@ pub const LAYERS: &[Layer] = &[
         folder: "mqtt",
         may_use: &["model"],
         tests_may_use: &[],
-        pure: Some(&["bytes", "mqttbytes", "thiserror"]),
+        pure_allowlist: Some(&["bytes", "mqttbytes", "thiserror"]),
     },
     Layer {
         folder: "testing/checkers",
         may_use: &[],
         tests_may_use: &[],
-        pure: Some(&["foldhash", "hashbrown", "serde", "serde_json", "thiserror"]),
+        pure_allowlist: Some(&["foldhash", "hashbrown", "serde", "serde_json", "thiserror"]),
     },
     layer("testing/faults", &[]),
     layer("raft-store", &["model"]).tested_with(&["faults"]),
@@ -138,17 +139,17 @@ pub const LAYERS: &[Layer] = &[
         ],
     )
     .tested_with(&["faults"]),
-    layer("node", PARTS).tested_with(&["faults"]),
-    layer("benches", ALL),
+    layer("node", SERVER_CRATES).tested_with(&["faults"]),
+    layer("benches", ALL_CRATES),
     // The harness spawns a `quorate` binary and must not link the server.
     layer("jepsen", &["admin", "checkers", "faults", "model"]),
-    layer("testing/fuzz", ALL),
+    layer("testing/fuzz", ALL_CRATES),
     layer("testing/tidy", &[]),
 ];
 
-const OURS: &str = "quorate-";
+const PACKAGE_PREFIX: &str = "quorate-";
 
-/// Arrows, names, purity and inherited lints of every crate in the tree.
+/// Checks every crate's dependencies, package name and lint inheritance.
 pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in &tree.files {
@@ -161,20 +162,20 @@ pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
                 &file.path,
                 0,
                 format!("the folder `{folder}` has no layer"),
-                "add it to LAYERS in testing/tidy/src/layers.rs, with the folders that it may use",
+                "add it to LAYERS in testing/tidy/src/layers.rs, with the crates that it may use",
             ));
             continue;
         };
         let name = layer.name();
-        if manifest.name.as_deref() != Some(&format!("{OURS}{name}")) {
+        if manifest.name.as_deref() != Some(&format!("{PACKAGE_PREFIX}{name}")) {
             findings.push(Finding::new(
                 &file.path,
                 0,
-                "the package's name does not follow from its folder",
-                format!("name = \"{OURS}{name}\""),
+                "the package name does not match its folder",
+                format!("name = \"{PACKAGE_PREFIX}{name}\""),
             ));
         }
-        // A workspace of its own has no lints to inherit.
+        // A crate that is its own workspace has no lints to inherit.
         if !manifest.inherits_lints && !manifest.is_workspace {
             findings.push(Finding::new(
                 &file.path,
@@ -184,26 +185,30 @@ pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
             ));
         }
         for dependency in &manifest.dev_dependencies {
-            let target = dependency.name.strip_prefix(OURS);
+            let target = dependency.name.strip_prefix(PACKAGE_PREFIX);
             if !target.is_some_and(|target| layer.tests_may_use.contains(&target)) {
-                findings.extend(check_arrow(&file.path, layer, dependency));
+                findings.extend(check_workspace_dependency(&file.path, layer, dependency));
             }
         }
-        // Tests of a pure crate may draw random input; the crate may not.
+        // Purity does not apply to dev-dependencies, so tests may use random input.
         for dependency in manifest
             .dependencies
             .iter()
             .chain(&manifest.build_dependencies)
         {
-            findings.extend(check_arrow(&file.path, layer, dependency));
+            findings.extend(check_workspace_dependency(&file.path, layer, dependency));
             findings.extend(check_purity(&file.path, layer, dependency));
         }
     }
     findings
 }
 
-fn check_arrow(path: &str, layer: &Layer, dependency: &Dependency) -> Option<Finding> {
-    let target = dependency.name.strip_prefix(OURS)?;
+fn check_workspace_dependency(
+    path: &str,
+    layer: &Layer,
+    dependency: &Dependency,
+) -> Option<Finding> {
+    let target = dependency.name.strip_prefix(PACKAGE_PREFIX)?;
     if layer.may_use.contains(&target) {
         return None;
     }
@@ -212,9 +217,10 @@ fn check_arrow(path: &str, layer: &Layer, dependency: &Dependency) -> Option<Fin
         dependency.line,
         format!("`{}` may not use `{target}`", layer.folder),
         match layer.may_use {
-            [] => "it uses no crate of ours: move the shared code down, or pass it in".to_owned(),
+            [] => "it may use no workspace crates: pass the functionality in as an argument"
+                .to_owned(),
             allowed => format!(
-                "it may use {}: move the shared code down, or put a trait at the edge",
+                "it may use {}: move the shared code to a lower layer, or depend on a trait",
                 allowed.join(", ")
             ),
         },
@@ -222,8 +228,8 @@ fn check_arrow(path: &str, layer: &Layer, dependency: &Dependency) -> Option<Fin
 }
 
 fn check_purity(path: &str, layer: &Layer, dependency: &Dependency) -> Option<Finding> {
-    let allowed = layer.pure?;
-    if dependency.name.starts_with(OURS) || allowed.contains(&dependency.name.as_str()) {
+    let allowed = layer.pure_allowlist?;
+    if dependency.name.starts_with(PACKAGE_PREFIX) || allowed.contains(&dependency.name.as_str()) {
         return None;
     }
     Some(Finding::new(
@@ -233,8 +239,8 @@ fn check_purity(path: &str, layer: &Layer, dependency: &Dependency) -> Option<Fi
             "the pure crate `{}` uses `{}`",
             layer.folder, dependency.name
         ),
-        "move the code to a driver; or, if the crate has no clock, randomness, I/O or tasks, \
-         add it to the layer's `pure` list in testing/tidy/src/layers.rs",
+        "move the code to a crate that may do I/O; or, if the dependency has no clock, \
+         randomness, I/O or tasks, add it to `pure_allowlist` in testing/tidy/src/layers.rs",
     ))
 }
 
@@ -242,92 +248,97 @@ fn check_purity(path: &str, layer: &Layer, dependency: &Dependency) -> Option<Fi
 mod tests {
     use super::*;
 
-    const HEAD: &str = "[lints]\nworkspace = true\n[package]\n";
+    const MANIFEST_HEADER: &str = "[lints]\nworkspace = true\n[package]\n";
 
-    fn findings(path: &str, text: &str) -> Vec<String> {
-        let tree = Tree::of(&[(path, &format!("{HEAD}{text}"))]);
+    fn problems(path: &str, text: &str) -> Vec<String> {
+        let tree = Tree::from_files(&[(path, &format!("{MANIFEST_HEADER}{text}"))]);
         check(&tree, LAYERS)
             .into_iter()
-            .map(|finding| finding.what)
+            .map(|finding| finding.problem)
             .collect()
     }
 
     #[test]
-    fn an_arrow_down_is_fine() {
+    fn dependency_on_lower_layer_is_accepted() {
         let text = "name = \"quorate-core\"\n[dependencies]\nquorate-model.workspace = true\n\
                     quorate-raft-store.workspace = true\ntokio.workspace = true\n";
-        assert!(findings("core/Cargo.toml", text).is_empty());
+        assert!(problems("core/Cargo.toml", text).is_empty());
     }
 
     #[test]
-    fn an_arrow_up_or_sideways_is_found_in_every_kind_of_dependency() {
+    fn upward_or_sideways_dependency_is_reported_in_every_table() {
         for table in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let text = format!(
                 "name = \"quorate-raft-store\"\n[{table}]\nquorate-core.workspace = true\n"
             );
-            let found = findings("raft-store/Cargo.toml", &text);
-            assert_eq!(found, ["`raft-store` may not use `core`"], "{table}");
+            let reported = problems("raft-store/Cargo.toml", &text);
+            assert_eq!(reported, ["`raft-store` may not use `core`"], "{table}");
         }
         let text = "name = \"quorate-broker\"\n[dependencies.quorate-core]\nworkspace = true\n";
-        let found = findings("broker/Cargo.toml", text);
-        assert_eq!(found, ["`broker` may not use `core`"]);
+        let reported = problems("broker/Cargo.toml", text);
+        assert_eq!(reported, ["`broker` may not use `core`"]);
     }
 
     #[test]
-    fn a_pure_crate_uses_no_runtime_but_its_tests_may() {
+    fn purity_applies_to_dependencies_but_not_dev_dependencies() {
         let text = "name = \"quorate-model\"\n[dependencies]\ntokio = \"1\"\nrkyv = \"0.8\"\n\
                     [dev-dependencies]\nproptest = \"1\"\n";
-        let found = findings("model/Cargo.toml", text);
-        assert_eq!(found, ["the pure crate `model` uses `tokio`"]);
+        let reported = problems("model/Cargo.toml", text);
+        assert_eq!(reported, ["the pure crate `model` uses `tokio`"]);
     }
 
     #[test]
     fn nested_crate_may_use_faults_only_in_tests() {
         let text =
             "name = \"quorate-admin\"\n[dev-dependencies]\nquorate-faults.workspace = true\n";
-        assert!(findings("node/admin/Cargo.toml", text).is_empty());
-        let found = findings("node/admin/Cargo.toml", &text.replace("dev-", ""));
-        assert_eq!(found, ["`node/admin` may not use `faults`"]);
+        assert!(problems("node/admin/Cargo.toml", text).is_empty());
+        let reported = problems("node/admin/Cargo.toml", &text.replace("dev-", ""));
+        assert_eq!(reported, ["`node/admin` may not use `faults`"]);
     }
 
     #[test]
     fn harness_may_not_link_the_server() {
         let text = "name = \"quorate-jepsen\"\n[dependencies]\nquorate-node.workspace = true\n";
         assert_eq!(
-            findings("jepsen/Cargo.toml", text),
+            problems("jepsen/Cargo.toml", text),
             ["`jepsen` may not use `node`"]
         );
     }
 
     #[test]
-    fn unknown_folders_and_odd_names_are_found() {
-        let found = findings("extra/Cargo.toml", "name = \"quorate-extra\"\n");
-        assert_eq!(found, ["the folder `extra` has no layer"]);
-        let found = findings("core/Cargo.toml", "name = \"core\"\n");
-        assert_eq!(
-            found,
-            ["the package's name does not follow from its folder"]
+    fn unknown_folder_and_wrong_package_name_are_reported() {
+        let reported = problems("extra/Cargo.toml", "name = \"quorate-extra\"\n");
+        assert_eq!(reported, ["the folder `extra` has no layer"]);
+        let reported = problems("core/Cargo.toml", "name = \"core\"\n");
+        assert_eq!(reported, ["the package name does not match its folder"]);
+    }
+
+    #[test]
+    fn lints_must_be_inherited_unless_crate_is_its_own_workspace() {
+        let without_lints =
+            Tree::from_files(&[("core/Cargo.toml", "[package]\nname = \"quorate-core\"\n")]);
+        let reported = check(&without_lints, LAYERS);
+        assert_eq!(reported.len(), 1);
+        assert!(reported[0].problem.contains("lints"));
+        let own_workspace = "[package]\nname = \"quorate-fuzz\"\n[workspace]\n";
+        assert!(
+            check(
+                &Tree::from_files(&[("testing/fuzz/Cargo.toml", own_workspace)]),
+                LAYERS
+            )
+            .is_empty()
         );
     }
 
     #[test]
-    fn lints_are_inherited_except_by_a_workspace_of_its_own() {
-        let without = Tree::of(&[("core/Cargo.toml", "[package]\nname = \"quorate-core\"\n")]);
-        let found = check(&without, LAYERS);
-        assert_eq!(found.len(), 1);
-        assert!(found[0].what.contains("lints"));
-        let own = "[package]\nname = \"quorate-fuzz\"\n[workspace]\n";
-        assert!(check(&Tree::of(&[("testing/fuzz/Cargo.toml", own)]), LAYERS).is_empty());
-    }
-
-    #[test]
-    fn the_table_itself_has_no_cycle_and_no_unknown_name() {
+    fn layer_table_has_no_mutual_or_unknown_dependencies() {
         for layer in LAYERS {
             for target in layer.may_use.iter().chain(layer.tests_may_use) {
-                let below = LAYERS.iter().find(|other| other.name() == *target);
-                let below = below.unwrap_or_else(|| panic!("{target} is not in the table"));
+                let dependency = LAYERS.iter().find(|other| other.name() == *target);
+                let dependency =
+                    dependency.unwrap_or_else(|| panic!("{target} is not in the table"));
                 assert!(
-                    !below.may_use.contains(&layer.name()),
+                    !dependency.may_use.contains(&layer.name()),
                     "{} and {target} use each other",
                     layer.folder
                 );

@@ -29,7 +29,7 @@ mod tests {
     fn only_rust_files_over_the_limit_are_reported() {
         let count = |path: &str, lines: usize| {
             let text = "\n".repeat(lines);
-            check(&Tree::of(&[(path, text.as_str())])).len()
+            check(&Tree::from_files(&[(path, text.as_str())])).len()
         };
         assert_eq!(count("a.rs", MAX_LINES), 0);
         assert_eq!(count("a.rs", MAX_LINES + 1), 1);

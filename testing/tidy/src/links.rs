@@ -1,24 +1,24 @@
-//! Links in Markdown to files of the repository lead somewhere.
+//! Checks that relative links in Markdown files point to existing files or directories.
 
 use crate::finding::Finding;
+use crate::leftovers::without_code;
 use crate::tree::Tree;
-use crate::words::without_code;
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in tree.files.iter().filter(|file| file.path.ends_with(".md")) {
-        for (at, line) in without_code(&file.text).iter().enumerate() {
-            for target in targets(line) {
-                let dead = match resolve(&file.path, target) {
-                    Some(path) => !tree.holds(&path),
+        for (index, line) in without_code(&file.text).iter().enumerate() {
+            for target in link_targets(line) {
+                let is_broken = match resolve(&file.path, target) {
+                    Some(path) => !tree.exists(&path),
                     None => true,
                 };
-                if dead {
+                if is_broken {
                     findings.push(Finding::new(
                         &file.path,
-                        at + 1,
-                        format!("the link to `{target}` leads nowhere"),
-                        "name a file or folder that is tracked, relative to this file",
+                        index + 1,
+                        format!("broken link to `{target}`"),
+                        "link to a tracked file or directory, relative to this file",
                     ));
                 }
             }
@@ -27,12 +27,12 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// The file part of each `[text](target)` and `[label]: target` that points
-/// into the repository.
-fn targets(line: &str) -> Vec<&str> {
+/// The path of each `[text](target)` and `[label]: target` link, without its fragment. External
+/// links are skipped.
+fn link_targets(line: &str) -> Vec<&str> {
     let inline = line
         .match_indices("](")
-        .filter_map(|(at, _)| line[at + 2..].split([')', ' ']).next());
+        .filter_map(|(offset, _)| line[offset + 2..].split([')', ' ']).next());
     let definition = line
         .strip_prefix('[')
         .and_then(|rest| rest.split_once("]:"))
@@ -45,7 +45,7 @@ fn targets(line: &str) -> Vec<&str> {
         .collect()
 }
 
-/// `None` when the link leaves the repository.
+/// Resolves `target` relative to the file `from`. Returns `None` if it is outside the repository.
 fn resolve(from: &str, target: &str) -> Option<String> {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();
@@ -68,8 +68,8 @@ fn resolve(from: &str, target: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn count(text: &str) -> usize {
-        let tree = Tree::of(&[("docs/a.md", text), ("docs/adr/0001.md", ""), ("b.md", "")]);
+    fn finding_count(text: &str) -> usize {
+        let tree = Tree::from_files(&[("docs/a.md", text), ("docs/adr/0001.md", ""), ("b.md", "")]);
         check(&tree).len()
     }
 
@@ -77,14 +77,14 @@ mod tests {
     fn links_to_files_and_folders_resolve() {
         let text = "[a](adr/0001.md) [b](../b.md#part) [c](adr/) [d](#here) \
                     [e](https://example.org/x)\n[f]: ../b.md\n`[g](no.md)`\n";
-        assert_eq!(count(text), 0);
+        assert_eq!(finding_count(text), 0);
     }
 
     #[test]
-    fn dead_links_are_found() {
-        assert_eq!(count("[a](adr/0002.md)"), 1);
-        assert_eq!(count("[a](b.md)"), 1);
-        assert_eq!(count("[a](../../b.md)"), 1);
-        assert_eq!(count("[f]: no.md"), 1);
+    fn broken_links_are_reported() {
+        assert_eq!(finding_count("[a](adr/0002.md)"), 1);
+        assert_eq!(finding_count("[a](b.md)"), 1);
+        assert_eq!(finding_count("[a](../../b.md)"), 1);
+        assert_eq!(finding_count("[f]: no.md"), 1);
     }
 }

@@ -1,5 +1,5 @@
-//! As much of a `Cargo.toml` as the rules need: one key a line, no nesting
-//! beyond inline tables. Cargo itself checks the rest.
+//! A minimal `Cargo.toml` parser for the repository style rules. It assumes one key per line and no
+//! nesting beyond inline tables, and leaves validation to Cargo.
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Manifest {
@@ -7,7 +7,7 @@ pub struct Manifest {
     pub dependencies: Vec<Dependency>,
     pub dev_dependencies: Vec<Dependency>,
     pub build_dependencies: Vec<Dependency>,
-    /// `path = "..."` of `[lib]`, `[[bin]]`, `[[test]]`, `[[bench]]`, `[[example]]`.
+    /// The `path` values of `[lib]`, `[[bin]]`, `[[test]]`, `[[bench]]` and `[[example]]`.
     pub target_paths: Vec<String>,
     pub inherits_lints: bool,
     pub is_workspace: bool,
@@ -15,7 +15,7 @@ pub struct Manifest {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dependency {
-    /// The package's name, also when the key renames it.
+    /// The real package name, even if the dependency is renamed.
     pub name: String,
     pub line: usize,
 }
@@ -23,15 +23,18 @@ pub struct Dependency {
 pub fn parse(text: &str) -> Manifest {
     let mut manifest = Manifest::default();
     let mut section = String::new();
-    for (at, raw) in text.lines().enumerate() {
-        let line = without_comment(raw).trim();
+    for (index, raw_line) in text.lines().enumerate() {
+        let line = without_comment(raw_line).trim();
         if let Some(header) = line.strip_prefix('[') {
             section = header.trim_matches(['[', ']']).trim().to_owned();
             manifest.is_workspace |= section == "workspace";
-            // `[dependencies.name]` is a table of its own.
+            // A `[dependencies.name]` header declares a dependency by itself.
             if let Some((table, name)) = section.rsplit_once('.') {
                 let name = name.trim_matches('"').to_owned();
-                let dependency = Dependency { name, line: at + 1 };
+                let dependency = Dependency {
+                    name,
+                    line: index + 1,
+                };
                 if let Some(list) = manifest.dependency_list(table) {
                     list.push(dependency);
                 }
@@ -41,18 +44,18 @@ pub fn parse(text: &str) -> Manifest {
         let Some((key, value)) = line.split_once('=') else {
             continue;
         };
-        manifest.take(&section, key.trim(), value.trim(), at + 1);
+        manifest.apply_key(&section, key.trim(), value.trim(), index + 1);
     }
     manifest
 }
 
 impl Manifest {
-    fn take(&mut self, section: &str, key: &str, value: &str, line: usize) {
+    fn apply_key(&mut self, section: &str, key: &str, value: &str, line: usize) {
         match (section, key) {
-            ("package", "name") => self.name = quoted(value),
+            ("package", "name") => self.name = first_quoted_string(value),
             ("lints", "workspace") => self.inherits_lints = value == "true",
             ("lib" | "bin" | "test" | "bench" | "example", "path") => {
-                self.target_paths.extend(quoted(value));
+                self.target_paths.extend(first_quoted_string(value));
             }
             _ => {
                 let name = package_name(key, value);
@@ -81,22 +84,22 @@ fn package_name(key: &str, value: &str) -> String {
     let renamed = value
         .split(['{', ','])
         .filter_map(|part| part.trim().strip_prefix("package"))
-        .find_map(|rest| quoted(rest.trim().strip_prefix('=')?.trim()));
+        .find_map(|rest| first_quoted_string(rest.trim().strip_prefix('=')?.trim()));
     let key = key.trim_matches('"');
     renamed.unwrap_or_else(|| key.split('.').next().unwrap_or(key).to_owned())
 }
 
-fn quoted(value: &str) -> Option<String> {
+fn first_quoted_string(value: &str) -> Option<String> {
     value.split('"').nth(1).map(str::to_owned)
 }
 
-/// A `#` inside quotes is part of the value.
+/// Strips a trailing `#` comment. A `#` inside quotes is part of the value.
 pub fn without_comment(line: &str) -> &str {
-    let mut inside = false;
-    for (at, character) in line.char_indices() {
+    let mut in_quotes = false;
+    for (offset, character) in line.char_indices() {
         match character {
-            '"' => inside = !inside,
-            '#' if !inside => return &line[..at],
+            '"' => in_quotes = !in_quotes,
+            '#' if !in_quotes => return &line[..offset],
             _ => {}
         }
     }
@@ -108,11 +111,14 @@ mod tests {
     use super::*;
 
     fn names(dependencies: &[Dependency]) -> Vec<&str> {
-        dependencies.iter().map(|one| one.name.as_str()).collect()
+        dependencies
+            .iter()
+            .map(|dependency| dependency.name.as_str())
+            .collect()
     }
 
     #[test]
-    fn reads_what_the_rules_need() {
+    fn parses_name_lints_dependencies_and_targets() {
         let manifest = parse(
             "[package]\nname = \"quorate-x\" # why\n[lints]\nworkspace = true\n\
              [dependencies]\na.workspace = true\nb = { version = \"1\", package = \"real-b\" }\n\
@@ -132,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_in_quotes_is_no_comment() {
+    fn hash_inside_quotes_is_not_a_comment() {
         assert_eq!(without_comment("a = \"b#c\" # d"), "a = \"b#c\" ");
     }
 }

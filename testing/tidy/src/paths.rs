@@ -1,9 +1,9 @@
-//! No path of somebody's machine in a tracked file.
+//! Checks that no tracked file contains a machine-specific absolute path, such as a home directory.
 
 use crate::finding::Finding;
 use crate::tree::Tree;
 
-/// Put together here, or this file would be its own finding.
+/// Built with `concat!` so that this file does not trigger the rule.
 const MACHINE_FOLDERS: &[&str] = &[
     concat!("/", "home/"),
     concat!("/", "root/"),
@@ -14,15 +14,15 @@ const MACHINE_FOLDERS: &[&str] = &[
 pub fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in &tree.files {
-        for (at, line) in file.text.lines().enumerate() {
+        for (index, line) in file.text.lines().enumerate() {
             let folder = MACHINE_FOLDERS
                 .iter()
                 .find(|folder| starts_a_path(line, folder));
             if let Some(folder) = folder {
                 findings.push(Finding::new(
                     &file.path,
-                    at + 1,
-                    format!("a path of one machine (`{folder}`)"),
+                    index + 1,
+                    format!("machine-specific path (`{folder}`)"),
                     "use a path relative to the repository, an argument, or a temporary folder",
                 ));
             }
@@ -31,11 +31,10 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// `https://host/work/` and `a/work/b` go on from something; a machine path
-/// stands at the start of a word.
+/// Whether `folder` occurs at the start of a path, rather than inside a URL or a longer path.
 fn starts_a_path(line: &str, folder: &str) -> bool {
-    line.match_indices(folder).any(|(at, _)| {
-        let before = line[..at].chars().next_back();
+    line.match_indices(folder).any(|(offset, _)| {
+        let before = line[..offset].chars().next_back();
         !before.is_some_and(|character| {
             character.is_alphanumeric() || matches!(character, '.' | '-' | '_' | '}' | ')' | '*')
         })
@@ -46,23 +45,23 @@ fn starts_a_path(line: &str, folder: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn count(line: &str) -> usize {
-        check(&Tree::of(&[("a.md", line)])).len()
+    fn finding_count(line: &str) -> usize {
+        check(&Tree::from_files(&[("a.md", line)])).len()
     }
 
     #[test]
-    fn machine_paths_are_found() {
+    fn machine_specific_paths_are_reported() {
         for folder in MACHINE_FOLDERS {
-            assert_eq!(count(&format!("see {folder}x/y")), 1);
-            assert_eq!(count(&format!("path = \"{folder}x\"")), 1);
+            assert_eq!(finding_count(&format!("see {folder}x/y")), 1);
+            assert_eq!(finding_count(&format!("path = \"{folder}x\"")), 1);
         }
     }
 
     #[test]
-    fn parts_of_longer_paths_are_not() {
+    fn matches_inside_urls_and_longer_paths_are_accepted() {
         let folder = MACHINE_FOLDERS[2];
-        assert_eq!(count(&format!("https://example.org{folder}x")), 0);
-        assert_eq!(count(&format!("${{DIR}}{folder}x")), 0);
-        assert_eq!(count(&format!("../a{folder}x")), 0);
+        assert_eq!(finding_count(&format!("https://example.org{folder}x")), 0);
+        assert_eq!(finding_count(&format!("${{DIR}}{folder}x")), 0);
+        assert_eq!(finding_count(&format!("../a{folder}x")), 0);
     }
 }

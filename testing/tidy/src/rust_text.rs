@@ -1,21 +1,16 @@
-//! Rust source split into code and comments, line by line.
+//! Splits Rust source into code and comments, line by line.
 //!
-//! A rule that looks for a word must not be deceived by a string that holds
-//! it. This is a scanner, not a parser: it knows strings, character literals
-//! and comments, nothing more.
-//!
-//! ```text
-//! source -> Scanner (Code | LineComment | BlockComment | Text | RawText) -> Line { code, comment }
-//! ```
+//! This lets style rules search for a word without matching inside string literals. The scanner
+//! recognises only strings, character literals and comments; it is not a parser.
 
-/// One source line. String contents in `code` are blanked to spaces, so columns
-/// and quotes stay where they were.
+/// One source line. In `code`, string contents are replaced by spaces, so that columns and quotes
+/// keep their positions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Line {
     pub code: String,
     pub comment: String,
-    /// The comment documents an item (`///`, `//!`, `/**`, `/*!`).
-    pub documentation: bool,
+    /// Whether the comment is a doc comment (`///`, `//!`, `/**` or `/*!`).
+    pub is_doc_comment: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,15 +18,15 @@ enum Mode {
     Code,
     LineComment,
     BlockComment { depth: usize },
-    Text,
-    RawText { hashes: usize },
+    Str,
+    RawStr { hashes: usize },
 }
 
 struct Scanner {
     characters: Vec<char>,
-    at: usize,
+    position: usize,
     mode: Mode,
-    documentation: bool,
+    in_doc_comment: bool,
     line: Line,
     lines: Vec<Line>,
 }
@@ -39,13 +34,13 @@ struct Scanner {
 pub fn lines(source: &str) -> Vec<Line> {
     let mut scanner = Scanner {
         characters: source.chars().collect(),
-        at: 0,
+        position: 0,
         mode: Mode::Code,
-        documentation: false,
+        in_doc_comment: false,
         line: Line::default(),
         lines: Vec::new(),
     };
-    while scanner.at < scanner.characters.len() {
+    while scanner.position < scanner.characters.len() {
         scanner.step();
     }
     scanner.end_line();
@@ -54,12 +49,12 @@ pub fn lines(source: &str) -> Vec<Line> {
 
 impl Scanner {
     fn step(&mut self) {
-        let character = self.characters[self.at];
+        let character = self.characters[self.position];
         if character == '\n' {
             if self.mode == Mode::LineComment {
                 self.mode = Mode::Code;
             }
-            self.at += 1;
+            self.position += 1;
             self.end_line();
             return;
         }
@@ -67,15 +62,15 @@ impl Scanner {
             Mode::Code => self.step_code(character),
             Mode::LineComment => self.take_comment(1),
             Mode::BlockComment { depth } => self.step_block_comment(depth),
-            Mode::Text => self.step_text(character),
-            Mode::RawText { hashes } => self.step_raw_text(character, hashes),
+            Mode::Str => self.step_string(character),
+            Mode::RawStr { hashes } => self.step_raw_string(character, hashes),
         }
     }
 
     fn end_line(&mut self) {
         self.lines.push(std::mem::take(&mut self.line));
         if matches!(self.mode, Mode::BlockComment { .. }) {
-            self.line.documentation = self.documentation;
+            self.line.is_doc_comment = self.in_doc_comment;
         }
     }
 
@@ -84,11 +79,11 @@ impl Scanner {
             self.enter_comment();
         } else if character == '"' {
             self.take_code(1);
-            self.mode = Mode::Text;
-        } else if let Some(hashes) = self.raw_text_ahead() {
-            // The hashes, the quote and the letter before them.
+            self.mode = Mode::Str;
+        } else if let Some(hashes) = self.raw_string_hashes() {
+            // Consume the `r`, the hashes and the opening quote.
             self.take_code(hashes + 2);
-            self.mode = Mode::RawText { hashes };
+            self.mode = Mode::RawStr { hashes };
         } else if character == '\'' {
             self.take_code(1);
             self.skip_character_literal();
@@ -98,41 +93,41 @@ impl Scanner {
     }
 
     fn enter_comment(&mut self) {
-        let block = self.starts_with("/*");
-        // `////` and `/***` are plain comments to rustc as well.
-        self.documentation = if block {
+        let is_block = self.starts_with("/*");
+        // Like rustc, treat `////` and `/***` as ordinary comments.
+        self.in_doc_comment = if is_block {
             (self.starts_with("/**") && !self.starts_with("/***") && !self.starts_with("/**/"))
                 || self.starts_with("/*!")
         } else {
             (self.starts_with("///") && !self.starts_with("////")) || self.starts_with("//!")
         };
-        self.line.documentation |= self.documentation;
-        self.mode = if block {
+        self.line.is_doc_comment |= self.in_doc_comment;
+        self.mode = if is_block {
             Mode::BlockComment { depth: 1 }
         } else {
             Mode::LineComment
         };
-        self.at += 2;
+        self.position += 2;
     }
 
     fn step_block_comment(&mut self, depth: usize) {
         if self.starts_with("/*") {
             self.mode = Mode::BlockComment { depth: depth + 1 };
-            self.at += 2;
+            self.position += 2;
         } else if self.starts_with("*/") {
             self.mode = match depth {
                 1 => Mode::Code,
                 _ => Mode::BlockComment { depth: depth - 1 },
             };
-            self.at += 2;
+            self.position += 2;
         } else {
             self.take_comment(1);
         }
     }
 
-    fn step_text(&mut self, character: char) {
+    fn step_string(&mut self, character: char) {
         match character {
-            '\\' if self.characters.get(self.at + 1) != Some(&'\n') => self.blank(2),
+            '\\' if self.characters.get(self.position + 1) != Some(&'\n') => self.blank(2),
             '"' => {
                 self.take_code(1);
                 self.mode = Mode::Code;
@@ -141,12 +136,12 @@ impl Scanner {
         }
     }
 
-    fn step_raw_text(&mut self, character: char, hashes: usize) {
-        let closing = self.characters[self.at + 1..]
+    fn step_raw_string(&mut self, character: char, hashes: usize) {
+        let closing_hashes = self.characters[self.position + 1..]
             .iter()
             .take_while(|&&next| next == '#')
             .count();
-        if character == '"' && closing >= hashes {
+        if character == '"' && closing_hashes >= hashes {
             self.take_code(1 + hashes);
             self.mode = Mode::Code;
         } else {
@@ -154,27 +149,33 @@ impl Scanner {
         }
     }
 
-    /// `r"`, `r#"`, `br##"`: how many hashes, if a raw string starts here.
-    fn raw_text_ahead(&self) -> Option<usize> {
-        if self.characters[self.at] != 'r' {
+    /// If a raw string (`r"`, `r#"`, `br##"`) starts here, returns its number of hashes.
+    fn raw_string_hashes(&self) -> Option<usize> {
+        if self.characters[self.position] != 'r' {
             return None;
         }
-        let before = self.at.checked_sub(1).map(|at| self.characters[at]);
-        // Part of a longer word, unless the word is the prefix `b` or `c`.
-        if before.is_some_and(is_word) {
-            let two_before = self.at.checked_sub(2).map(|at| self.characters[at]);
-            if !matches!(before, Some('b' | 'c')) || two_before.is_some_and(is_word) {
+        let before = self
+            .position
+            .checked_sub(1)
+            .map(|index| self.characters[index]);
+        // An `r` inside an identifier starts no raw string, except after the prefix `b` or `c`.
+        if before.is_some_and(is_word_char) {
+            let two_before = self
+                .position
+                .checked_sub(2)
+                .map(|index| self.characters[index]);
+            if !matches!(before, Some('b' | 'c')) || two_before.is_some_and(is_word_char) {
                 return None;
             }
         }
-        let rest = &self.characters[self.at + 1..];
+        let rest = &self.characters[self.position + 1..];
         let hashes = rest.iter().take_while(|&&next| next == '#').count();
         (rest.get(hashes) == Some(&'"')).then_some(hashes)
     }
 
-    /// After a quote: a character literal is skipped, a lifetime is code.
+    /// Called after a `'`. Blanks a character literal, but leaves a lifetime as code.
     fn skip_character_literal(&mut self) {
-        let rest = &self.characters[self.at..];
+        let rest = &self.characters[self.position..];
         match rest {
             ['\\', ..] => {
                 let length = rest
@@ -194,43 +195,46 @@ impl Scanner {
     }
 
     fn starts_with(&self, text: &str) -> bool {
-        let rest = &self.characters[self.at..];
+        let rest = &self.characters[self.position..];
         text.chars().count() <= rest.len() && text.chars().zip(rest).all(|(a, &b)| a == b)
     }
 
     fn take_code(&mut self, count: usize) {
-        let end = (self.at + count).min(self.characters.len());
-        self.line.code.extend(&self.characters[self.at..end]);
-        self.at = end;
+        let end = (self.position + count).min(self.characters.len());
+        self.line.code.extend(&self.characters[self.position..end]);
+        self.position = end;
     }
 
     fn take_comment(&mut self, count: usize) {
-        let end = (self.at + count).min(self.characters.len());
-        self.line.comment.extend(&self.characters[self.at..end]);
-        self.at = end;
+        let end = (self.position + count).min(self.characters.len());
+        self.line
+            .comment
+            .extend(&self.characters[self.position..end]);
+        self.position = end;
     }
 
+    /// Consumes `count` characters and appends spaces to the line's code in their place.
     fn blank(&mut self, count: usize) {
-        let end = (self.at + count).min(self.characters.len());
+        let end = (self.position + count).min(self.characters.len());
         self.line
             .code
-            .extend(std::iter::repeat_n(' ', end - self.at));
-        self.at = end;
+            .extend(std::iter::repeat_n(' ', end - self.position));
+        self.position = end;
     }
 }
 
-pub fn is_word(character: char) -> bool {
+pub fn is_word_char(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
-/// Byte positions at which `word` stands as a whole word.
+/// The byte offsets at which `word` occurs as a whole word.
 pub fn word_positions<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     text.match_indices(word)
-        .map(|(at, _)| at)
-        .filter(move |&at| {
-            let before = text[..at].chars().next_back();
-            let after = text[at + word.len()..].chars().next();
-            !before.is_some_and(is_word) && !after.is_some_and(is_word)
+        .map(|(offset, _)| offset)
+        .filter(move |&offset| {
+            let before = text[..offset].chars().next_back();
+            let after = text[offset + word.len()..].chars().next();
+            !before.is_some_and(is_word_char) && !after.is_some_and(is_word_char)
         })
 }
 
@@ -246,18 +250,18 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_blanked_and_comments_set_apart() {
-        let found = split("let a = \"dbg!(\"; // TODO\nb();");
-        assert_eq!(found[0].0, "let a = \"     \"; ");
-        assert_eq!(found[0].1, " TODO");
-        assert_eq!(found[1].0, "b();");
+    fn strings_are_blanked_and_comments_separated() {
+        let scanned = split("let a = \"dbg!(\"; // TODO\nb();");
+        assert_eq!(scanned[0].0, "let a = \"     \"; ");
+        assert_eq!(scanned[0].1, " TODO");
+        assert_eq!(scanned[1].0, "b();");
     }
 
     #[test]
     fn raw_strings_end_only_at_their_hashes() {
-        let found = split("let a = r#\"one \" // two\"#; // three");
-        assert!(!found[0].0.contains("two"));
-        assert_eq!(found[0].1, " three");
+        let scanned = split("let a = r#\"one \" // two\"#; // three");
+        assert!(!scanned[0].0.contains("two"));
+        assert_eq!(scanned[0].1, " three");
         let bytes = split("let a = br\"// no\"; // yes");
         assert_eq!(bytes[0].1, " yes");
         let name = split("let bar = for_r\"x\"; // end");
@@ -265,41 +269,41 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_character_or_lifetime_opens_no_string() {
-        let found = split("let a = '\"'; fn f<'a>(x: &'a str) {} // end");
-        assert_eq!(found[0].1, " end");
+    fn quote_literal_or_lifetime_does_not_start_a_string() {
+        let scanned = split("let a = '\"'; fn f<'a>(x: &'a str) {} // end");
+        assert_eq!(scanned[0].1, " end");
         let escaped = split(r"let a = '\''; let b = '\\'; let c = '\u{1F600}'; // end");
         assert_eq!(escaped[0].1, " end");
     }
 
     #[test]
     fn block_comments_nest_and_span_lines() {
-        let found = split("a /* one /* two */\nthree */ b");
-        assert_eq!(found[0].0, "a ");
-        assert_eq!(found[1].0, " b");
-        assert_eq!(found[1].1, "three ");
+        let scanned = split("a /* one /* two */\nthree */ b");
+        assert_eq!(scanned[0].0, "a ");
+        assert_eq!(scanned[1].0, " b");
+        assert_eq!(scanned[1].1, "three ");
     }
 
     #[test]
-    fn an_escaped_line_end_keeps_the_count() {
-        let found = split("let a = \"one \\\n two\"; // end");
-        assert_eq!(found.len(), 2);
-        assert_eq!(found[1].1, " end");
+    fn escaped_newline_preserves_line_count() {
+        let scanned = split("let a = \"one \\\n two\"; // end");
+        assert_eq!(scanned.len(), 2);
+        assert_eq!(scanned[1].1, " end");
     }
 
     #[test]
-    fn documentation_is_told_from_remarks() {
-        let found =
-            lines("/// doc\n//! doc\n// remark\n//// remark\n/** doc\nmore */\n/* remark */");
-        let flags: Vec<bool> = found.iter().map(|line| line.documentation).collect();
+    fn doc_comments_are_distinguished_from_ordinary_comments() {
+        let scanned =
+            lines("/// doc\n//! doc\n// plain\n//// plain\n/** doc\nmore */\n/* plain */");
+        let flags: Vec<bool> = scanned.iter().map(|line| line.is_doc_comment).collect();
         assert_eq!(flags, [true, true, false, false, true, true, false]);
     }
 
     #[test]
-    fn words_are_whole() {
-        let holds_word = |text: &str, word: &str| word_positions(text, word).next().is_some();
-        assert!(holds_word("see TODO.", "TODO"));
-        assert!(!holds_word("TODOS", "TODO"));
-        assert!(!holds_word("XXXXXX", "XXX"));
+    fn word_positions_matches_only_whole_words() {
+        let contains_word = |text: &str, word: &str| word_positions(text, word).next().is_some();
+        assert!(contains_word("see TODO.", "TODO"));
+        assert!(!contains_word("TODOS", "TODO"));
+        assert!(!contains_word("XXXXXX", "XXX"));
     }
 }

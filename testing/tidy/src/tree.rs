@@ -1,13 +1,13 @@
-//! The files of the repository, read once.
+//! An in-memory copy of the repository's files, loaded once and shared by all style rules.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Folders that a walk skips. Git knows them from `.gitignore`; a source
-/// archive without git does not.
-const BUILD_FOLDERS: &[&str] = &[
+/// Directories to skip when git, and therefore `.gitignore`, is unavailable, as in a source
+/// archive.
+const SKIPPED_FOLDERS: &[&str] = &[
     ".git",
     "target",
     "results",
@@ -18,13 +18,12 @@ const BUILD_FOLDERS: &[&str] = &[
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TextFile {
-    /// Relative to the root, with `/` between folders.
+    /// Relative to the repository root, with `/` as the separator.
     pub path: String,
     pub text: String,
 }
 
-/// All paths, and the text of those that are UTF-8. Golden and other binary
-/// files count as existing but no rule reads them.
+/// All file paths, and the contents of the UTF-8 files. Binary files appear only in `paths`.
 #[derive(Debug, Clone, Default)]
 pub struct Tree {
     pub paths: BTreeSet<String>,
@@ -33,17 +32,17 @@ pub struct Tree {
 
 impl Tree {
     pub fn load(root: &Path) -> io::Result<Self> {
-        let paths = match listed_by_git(root) {
+        let paths = match list_with_git(root) {
             Some(paths) => paths,
-            None => walked(root)?,
+            None => list_by_walking(root)?,
         };
         let mut tree = Self::default();
         for path in paths {
             let bytes = match std::fs::read(root.join(&path)) {
                 Ok(bytes) => bytes,
-                // Removed from the work tree, not yet from the index.
+                // Deleted from the working tree but still in the git index.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                // A link to a folder: git lists it as one file.
+                // A symlink to a directory, which git lists as a file.
                 Err(error) if error.kind() == io::ErrorKind::IsADirectory => continue,
                 Err(error) => return Err(error),
             };
@@ -58,8 +57,8 @@ impl Tree {
         Ok(tree)
     }
 
-    /// A tree for unit tests.
-    pub fn of(files: &[(&str, &str)]) -> Self {
+    /// Builds a tree from (path, contents) pairs, for unit tests.
+    pub fn from_files(files: &[(&str, &str)]) -> Self {
         Self {
             paths: files.iter().map(|(path, _)| (*path).to_owned()).collect(),
             files: files
@@ -83,8 +82,8 @@ impl Tree {
         self.files.iter().filter(|file| file.path.ends_with(".rs"))
     }
 
-    /// True for a file and for a folder that holds one.
-    pub fn holds(&self, path: &str) -> bool {
+    /// Whether `path` is a file, or a directory that contains at least one file.
+    pub fn exists(&self, path: &str) -> bool {
         let path = path.trim_end_matches('/');
         path.is_empty()
             || self.paths.contains(path)
@@ -96,9 +95,9 @@ impl Tree {
     }
 }
 
-/// Tracked files and new ones that are not ignored, so that a rule speaks
-/// before the commit. `None` when this is no git work tree or git is missing.
-fn listed_by_git(root: &Path) -> Option<BTreeSet<String>> {
+/// Lists tracked files and untracked files that are not ignored, so that rules apply before a
+/// commit. Returns `None` if `root` is not a git working tree or git is unavailable.
+fn list_with_git(root: &Path) -> Option<BTreeSet<String>> {
     if !root.join(".git").exists() {
         return None;
     }
@@ -122,7 +121,7 @@ fn listed_by_git(root: &Path) -> Option<BTreeSet<String>> {
     )
 }
 
-fn walked(root: &Path) -> io::Result<BTreeSet<String>> {
+fn list_by_walking(root: &Path) -> io::Result<BTreeSet<String>> {
     let mut paths = BTreeSet::new();
     let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
@@ -133,7 +132,7 @@ fn walked(root: &Path) -> io::Result<BTreeSet<String>> {
                 continue;
             };
             if entry.file_type()?.is_dir() {
-                if !BUILD_FOLDERS.contains(&path.as_str()) {
+                if !SKIPPED_FOLDERS.contains(&path.as_str()) {
                     folders.push(relative);
                 }
             } else {
@@ -149,21 +148,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_counts_when_it_holds_a_file() {
-        let tree = Tree::of(&[("docs/adr/0001-x.md", ""), ("docs-old", "")]);
-        assert!(tree.holds("docs"));
-        assert!(tree.holds("docs/adr/"));
-        assert!(tree.holds("docs/adr/0001-x.md"));
-        assert!(!tree.holds("docs/adr/0002-y.md"));
-        assert!(!tree.holds("doc"));
+    fn directory_exists_if_it_contains_a_file() {
+        let tree = Tree::from_files(&[("docs/adr/0001-x.md", ""), ("docs-old", "")]);
+        assert!(tree.exists("docs"));
+        assert!(tree.exists("docs/adr/"));
+        assert!(tree.exists("docs/adr/0001-x.md"));
+        assert!(!tree.exists("docs/adr/0002-y.md"));
+        assert!(!tree.exists("doc"));
     }
 
     #[test]
-    fn walking_finds_what_git_finds_outside_build_folders() {
+    fn directory_walk_lists_sources_and_skips_build_output() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let walked = walked(root).unwrap();
-        assert!(walked.contains("src/tree.rs"));
-        assert!(walked.contains("Cargo.toml"));
-        assert!(!walked.iter().any(|path| path.starts_with("target/")));
+        let paths = list_by_walking(root).unwrap();
+        assert!(paths.contains("src/tree.rs"));
+        assert!(paths.contains("Cargo.toml"));
+        assert!(!paths.iter().any(|path| path.starts_with("target/")));
     }
 }

@@ -1,4 +1,4 @@
-//! The rules over the real tree. A failure names file, line, fault and cure.
+//! Runs each style rule over the real repository. A failure lists the file, line, problem and fix.
 #![allow(clippy::expect_used)]
 
 use std::path::Path;
@@ -7,17 +7,17 @@ use std::sync::LazyLock;
 use quorate_tidy::finding::assert_none;
 use quorate_tidy::layers::LAYERS;
 use quorate_tidy::{
-    Tree, clippy_config, dead_files, ignored_tests, layers, lengths, links, paths, words,
+    Tree, clippy_config, dead_files, ignored_tests, layers, leftovers, lengths, links, paths,
 };
 
 static TREE: LazyLock<Tree> = LazyLock::new(|| {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    Tree::load(&root).expect("the repository can be read")
+    Tree::load(&root).expect("failed to read the repository")
 });
 
-/// Guards the guards: rules over an empty tree find nothing.
+/// Guards against a false pass: every rule would accept an empty tree.
 #[test]
-fn the_tree_is_there() {
+fn repository_is_loaded() {
     for path in [
         "Cargo.toml",
         "model/src/lib.rs",
@@ -31,17 +31,17 @@ fn the_tree_is_there() {
 }
 
 #[test]
-fn crates_use_only_what_lies_below() {
+fn crates_depend_only_on_lower_layers() {
     assert_none("layers", layers::check(&TREE, LAYERS));
 }
 
 #[test]
-fn nested_clippy_configurations_repeat_the_root() {
+fn nested_clippy_configs_repeat_root_entries() {
     assert_none("clippy.toml", clippy_config::check(&TREE, LAYERS));
 }
 
 #[test]
-fn files_are_short() {
+fn files_are_within_line_limit() {
     assert_none("lengths", lengths::check(&TREE));
 }
 
@@ -51,21 +51,21 @@ fn every_file_is_compiled() {
 }
 
 #[test]
-fn nothing_was_left_behind_in_the_text() {
-    assert_none("words", words::check(&TREE));
+fn no_development_leftovers() {
+    assert_none("leftovers", leftovers::check(&TREE));
 }
 
 #[test]
-fn ignored_tests_have_a_reason_and_a_run() {
+fn ignored_tests_have_a_reason_and_run_in_ci() {
     assert_none("ignored tests", ignored_tests::check(&TREE));
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn markdown_links_resolve() {
     assert_none("links", links::check(&TREE));
 }
 
 #[test]
-fn no_path_of_one_machine() {
+fn no_machine_specific_paths() {
     assert_none("paths", paths::check(&TREE));
 }

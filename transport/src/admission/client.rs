@@ -1,8 +1,8 @@
-//! A visit to a core of the cluster that a node is to be let into.
+//! The joining node's side of admission: asks one core to make it a member of the cluster.
 //!
-//! ```text
-//! dial -> is it a core? -> proofs: where are the cores? -> written down -> let me in
-//! ```
+//! 1. `AdmissionClient::connect` dials the target and checks that it is a core.
+//! 2. `list_cores` authenticates and fetches the cluster's cores, which the caller persists.
+//! 3. `request_admission` asks for membership and validates the certificate that is returned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,60 +30,62 @@ use crate::pki::credentials::Credentials;
 use crate::pki::identity::{PeerIdentity, Subject};
 use crate::pki::verifier::{Trust, UntrustedReason};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One node that may answer.
+/// A core to which a join request can be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreTarget {
-    /// For people.
+    /// The node name or address to show in messages.
     pub name: String,
     pub addresses: Vec<String>,
 }
 
-/// What a node has that asks.
+/// The joining node's identity, credentials and settings.
 #[derive(Clone, Copy)]
 pub struct Applicant<'a> {
     pub environment: &'a Environment,
     pub transport: &'a TransportConfig,
     pub cookie: Option<&'a CookieKey>,
-    /// Of the operator's own authority.
-    pub pki: Option<&'a Credentials>,
+    /// Credentials issued by the operator's own CA, if configured.
+    pub external_credentials: Option<&'a Credentials>,
     pub token: Option<&'a JoinToken>,
     pub candidate: &'a Candidate,
-    /// The private half of the candidate's key.
+    /// The private key that matches the candidate's public key.
     pub key: &'a SecretKey,
-    /// The node that it is at present: it must not ask itself.
-    pub own: Option<NodeId>,
-    /// That of the cores that it has asked before.
-    pub cluster: Option<ClusterId>,
+    /// This node's current ID, if any. Used to detect an address that leads back to this node.
+    pub own_id: Option<NodeId>,
+    /// The cluster of the cores contacted earlier, if any. A core of another cluster is rejected.
+    pub expected_cluster: Option<ClusterId>,
     pub now: Timestamp,
 }
 
-/// What came of being let in.
+/// The result of a successful admission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmissionGrant {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
-    /// Cores have one.
+    /// Set if the admitted node is a core.
     pub election_slot: Option<u32>,
     pub credentials: StoredCredentials,
     pub peers: Vec<PeerHint>,
 }
 
-/// Why a core did not let a node in.
+/// Why an attempt to join through a core failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
     #[error("a token is needed, or a cookie in the configuration of both nodes")]
     NoProof,
     #[error("{0}")]
     Token(#[from] TokenError),
-    #[error("{core} did not let this node in: {error}")]
-    Visit {
+    /// The connection failed before admission was requested.
+    #[error("cannot join through {core}: {error}")]
+    Connection {
         core: String,
         error: JoinConnectionError,
     },
-    #[error("{core} was asked and has not answered: {error}")]
-    Unanswered {
+    /// The admission request may or may not have taken effect.
+    #[error("{core} did not respond to the admission request: {error}")]
+    NoResponse {
         core: String,
         error: JoinConnectionError,
     },
@@ -92,172 +94,188 @@ pub enum AdmissionError {
         core: String,
         refusal: AdmissionRefusal,
     },
-    #[error("{core} does not know the cookie that it accepted")]
-    NoCookieBack { core: String },
-    #[error("{core} answered what cannot be used: {detail}")]
-    Unusable { core: String, detail: String },
+    #[error("{core} accepted the cookie but did not prove that it knows it")]
+    InvalidCookieProof { core: String },
+    #[error("invalid response from {core}: {detail}")]
+    InvalidResponse { core: String, detail: String },
     #[error("{core} leads to this node itself")]
-    Itself { core: String },
+    SelfConnection { core: String },
     #[error("{core} is a replicant; name a core")]
-    TowardsReplicant { core: String },
-    #[error("the certificate that {core} shows is none of an authority of transport.ca: {why}")]
-    OtherPki { core: String, why: UntrustedReason },
-    #[error("{core} has a certificate of its operator's own authority, and this node has none")]
-    NoPki { core: String },
-    #[error("this node's own key is of no use: {0}")]
+    NotACore { core: String },
+    #[error("the certificate of {core} is not valid under the CAs in transport.ca: {reason}")]
+    UntrustedCertificate {
+        core: String,
+        reason: UntrustedReason,
+    },
+    #[error("{core} uses a certificate from an external CA, but this node has none")]
+    ExternalCertificateRequired { core: String },
+    #[error("this node's private key is invalid: {0}")]
     Key(#[from] CaError),
 }
 
-/// All that may be asked, in the order in which they are: who was `named`, then the
-/// others. `dial` says where to find nodes instead of where they say.
-pub fn places(
-    named: &[String],
+/// Lists the cores to try, in order: the `explicit` addresses, then the known `cores` that have
+/// none of those addresses. `dial_overrides` replaces the addresses that the latter advertise.
+pub fn join_targets(
+    explicit: &[String],
     cores: &[PeerHint],
-    dial: &BTreeMap<NodeName, String>,
+    dial_overrides: &BTreeMap<NodeName, String>,
 ) -> Vec<CoreTarget> {
-    let is_named = |core: &&PeerHint| {
+    let is_explicit = |core: &&PeerHint| {
         let mut addresses = core.addresses.iter();
-        addresses.any(|address| named.contains(address))
+        addresses.any(|address| explicit.contains(address))
     };
-    let others = cores.iter().filter(|core| !is_named(core));
+    let others = cores.iter().filter(|core| !is_explicit(core));
     let others = others.map(|core| CoreTarget {
         name: core.name.to_string(),
-        addresses: match dial.get(&core.name) {
+        addresses: match dial_overrides.get(&core.name) {
             Some(address) => vec![address.clone()],
             None => core.addresses.clone(),
         },
     });
-    let named = named.iter().map(|address| CoreTarget {
+    let explicit = explicit.iter().map(|address| CoreTarget {
         name: address.clone(),
         addresses: vec![address.clone()],
     });
-    named.chain(others).collect()
+    explicit.chain(others).collect()
 }
 
-/// A connection over which a core is asked, with what it is shown.
+/// A connection to one core, together with the application that authenticates each request.
 pub struct AdmissionClient<'a> {
     applicant: Applicant<'a>,
     core: String,
-    visit: JoinConnection,
+    connection: JoinConnection,
     application: JoinApplication,
 }
 
 impl<'a> AdmissionClient<'a> {
-    /// Dials, and shows nothing before it is known that a core is there.
-    pub async fn begin(
+    /// Connects to `target` and checks that it is a core. No proof is sent yet.
+    pub async fn connect(
         applicant: Applicant<'a>,
-        place: CoreTarget,
+        target: CoreTarget,
         socket: Arc<dyn AsyncUdpSocket>,
     ) -> Result<Self, AdmissionError> {
-        let core = place.name;
-        // A node that asks itself would wait for its own join to end.
+        let core = target.name;
+        // A node that asked itself would wait forever for its own join to finish.
         let is_ours = |address: &String| applicant.candidate.addresses.contains(address);
-        if place.addresses.iter().any(is_ours) {
-            return Err(AdmissionError::Itself { core });
+        if target.addresses.iter().any(is_ours) {
+            return Err(AdmissionError::SelfConnection { core });
         }
         let trust = applicant
             .token
-            .map_or(Trust::ProofLater, |token| Trust::Authority(token.authority));
-        let visit = JoinConnection::begin(
+            .map_or(Trust::AnyCa, |token| Trust::PinnedCa(token.ca_fingerprint));
+        let connection = JoinConnection::connect(
             applicant.environment,
             applicant.transport,
             socket,
-            &place.addresses,
+            &target.addresses,
             trust,
         );
-        let visit = visit.await.map_err(|error| AdmissionError::Visit {
-            core: core.clone(),
-            error,
-        })?;
-        let host = &visit.host().subject;
-        if matches!(host, Subject::Node { node, .. } if applicant.own == Some(*node)) {
-            return Err(AdmissionError::Itself { core });
+        let connection = connection
+            .await
+            .map_err(|error| AdmissionError::Connection {
+                core: core.clone(),
+                error,
+            })?;
+        let remote_subject = &connection.server_identity().subject;
+        if matches!(remote_subject, Subject::Node { node, .. } if applicant.own_id == Some(*node)) {
+            return Err(AdmissionError::SelfConnection { core });
         }
-        if !visit.host().roles.is_core() {
-            return Err(AdmissionError::TowardsReplicant { core });
+        if !connection.server_identity().roles.is_core() {
+            return Err(AdmissionError::NotACore { core });
         }
-        match applicant.pki {
-            Some(own) => {
-                let checked = visit.check_host(own, applicant.now);
+        match applicant.external_credentials {
+            Some(credentials) => {
+                let result = connection.verify_server(credentials, applicant.now);
                 let core = core.clone();
-                checked.map_err(|why| AdmissionError::OtherPki { core, why })?;
+                result.map_err(|reason| AdmissionError::UntrustedCertificate { core, reason })?;
             }
-            None if matches!(visit.host().subject, Subject::Name(_)) => {
-                return Err(AdmissionError::NoPki { core });
+            None if matches!(connection.server_identity().subject, Subject::Name(_)) => {
+                return Err(AdmissionError::ExternalCertificateRequired { core });
             }
             None => {}
         }
-        let application = application(&applicant, &visit)?;
+        let application = build_application(&applicant, &connection)?;
         Ok(Self {
             applicant,
             core,
-            visit,
+            connection,
             application,
         })
     }
 
-    /// Who else could be asked. Nobody is admitted by this.
-    pub async fn cores(&self) -> Result<KnownCores, AdmissionError> {
-        let request = AdmissionRequest::Cores(self.application.clone());
-        let answer = self.visit.ask(request.encode(), TIMEOUT).await;
-        let answer = answer.map_err(|error| AdmissionError::Visit {
+    /// Fetches the cluster's cores, as alternatives to this one. Does not change the cluster.
+    pub async fn list_cores(&self) -> Result<KnownCores, AdmissionError> {
+        let request = AdmissionRequest::ListCores(self.application.clone());
+        let response = self
+            .connection
+            .call(request.encode(), REQUEST_TIMEOUT)
+            .await;
+        let response = response.map_err(|error| AdmissionError::Connection {
             core: self.core.clone(),
             error,
         })?;
-        match AdmissionResponse::decode(&answer) {
+        match AdmissionResponse::decode(&response) {
             Ok(AdmissionResponse::Cores(known)) => {
                 self.check_cookie(&known)?;
                 if known.cores.is_empty() {
-                    return Err(self.unusable("it knows of no core"));
+                    return Err(self.invalid_response("the list of cores is empty"));
                 }
-                match self.applicant.cluster {
-                    Some(asked) if asked != known.cluster => {
-                        let other = known.cluster;
-                        Err(self.unusable(format!("it is of cluster {other}, not of {asked}")))
+                match self.applicant.expected_cluster {
+                    Some(expected) if expected != known.cluster => {
+                        let actual = known.cluster;
+                        Err(self.invalid_response(format!(
+                            "it belongs to cluster {actual}, expected {expected}"
+                        )))
                     }
                     _ => Ok(known),
                 }
             }
-            other => Err(self.refused(other)),
+            other => Err(self.error_for_response(other)),
         }
     }
 
-    /// Asks to be let in. From here on the cluster may have done so.
-    pub async fn admit(&self) -> Result<AdmissionGrant, AdmissionError> {
+    /// Requests membership. Even if this fails, the cluster may have admitted the node.
+    pub async fn request_admission(&self) -> Result<AdmissionGrant, AdmissionError> {
         let request = AdmissionRequest::Admit(self.application.clone());
-        let answer = self.visit.ask(request.encode(), TIMEOUT).await;
-        let answer = answer.map_err(|error| AdmissionError::Unanswered {
+        let response = self
+            .connection
+            .call(request.encode(), REQUEST_TIMEOUT)
+            .await;
+        let response = response.map_err(|error| AdmissionError::NoResponse {
             core: self.core.clone(),
             error,
         })?;
-        match AdmissionResponse::decode(&answer) {
-            Ok(AdmissionResponse::Admitted(admitted)) => self.accept(*admitted),
-            other => Err(self.refused(other)),
+        match AdmissionResponse::decode(&response) {
+            Ok(AdmissionResponse::Admitted(admitted)) => self.build_grant(*admitted),
+            other => Err(self.error_for_response(other)),
         }
     }
 
-    /// Where no token pinned the authority, whoever answers has to know the cookie.
+    /// With cookie authentication no token pins the CA, so the core must prove that it knows the
+    /// cookie too.
     fn check_cookie(&self, known: &KnownCores) -> Result<(), AdmissionError> {
         let (Proof::Cookie { .. }, Some(cookie)) = (&self.application.proof, self.applicant.cookie)
         else {
             return Ok(());
         };
-        let tag = known.cookie_tag.as_deref().unwrap_or_default();
-        if cookie.is_proof(Prover::Member, self.visit.binding(), tag) {
+        let tag = known.cookie_proof.as_deref().unwrap_or_default();
+        if cookie.verify(Prover::Member, self.connection.binding(), tag) {
             Ok(())
         } else {
             let core = self.core.clone();
-            Err(AdmissionError::NoCookieBack { core })
+            Err(AdmissionError::InvalidCookieProof { core })
         }
     }
 
-    /// What this node is about to become has to hold before it gives up what it is.
-    fn accept(&self, admitted: Admitted) -> Result<AdmissionGrant, AdmissionError> {
+    /// Builds and validates the grant, before the node gives up its current identity for it.
+    fn build_grant(&self, admitted: Admitted) -> Result<AdmissionGrant, AdmissionError> {
         let is_core = self.applicant.candidate.roles.is_core();
         if is_core && admitted.election_slot.is_none() {
-            return Err(self.unusable("a core needs an election slot and was given none"));
+            return Err(
+                self.invalid_response("no election slot was assigned, but a core needs one")
+            );
         }
-        let admission = AdmissionGrant {
+        let grant = AdmissionGrant {
             cluster: admitted.cluster,
             cluster_name: admitted.cluster_name,
             election_slot: admitted.election_slot,
@@ -265,64 +283,71 @@ impl<'a> AdmissionClient<'a> {
                 key: self.applicant.key.clone(),
                 certificate: admitted.certificate,
                 authorities: admitted.authorities,
-                issued: self.applicant.now,
+                issued_at: self.applicant.now,
             },
             peers: admitted.peers,
         };
-        let checked = self.check(&admission);
-        checked.map_err(|detail| self.unusable(detail))?;
-        Ok(admission)
+        let result = self.validate_grant(&grant);
+        result.map_err(|detail| self.invalid_response(detail))?;
+        Ok(grant)
     }
 
-    fn check(&self, admission: &AdmissionGrant) -> Result<(), String> {
-        if let Subject::Node { cluster, .. } = self.visit.host().subject
-            && cluster != admission.cluster
+    fn validate_grant(&self, grant: &AdmissionGrant) -> Result<(), String> {
+        if let Subject::Node { cluster, .. } = self.connection.server_identity().subject
+            && cluster != grant.cluster
         {
-            let other = admission.cluster;
-            return Err(format!("it is of cluster {cluster} and admits to {other}"));
+            let actual = grant.cluster;
+            return Err(format!(
+                "it belongs to cluster {cluster} but admitted this node to {actual}"
+            ));
         }
-        let credentials = admission.credentials.load();
+        let credentials = grant.credentials.load();
         let credentials = credentials.map_err(|error| error.to_string())?;
         let Candidate { id, roles, .. } = self.applicant.candidate;
-        let own = PeerIdentity::of_node(admission.cluster, *id, *roles);
-        let named = credentials.identity();
-        if *named != own {
-            return Err(format!("the certificate is for {named}, and this is {own}"));
+        let expected = PeerIdentity::for_node(grant.cluster, *id, *roles);
+        let actual = credentials.identity();
+        if *actual != expected {
+            return Err(format!(
+                "the issued certificate is for {actual}, but this node is {expected}"
+            ));
         }
-        let checked = credentials.check_own(self.applicant.now);
-        checked.map_err(|why| format!("the certificate that it gave is of no use: {why}"))
+        let result = credentials.verify_own_chain(self.applicant.now);
+        result.map_err(|reason| format!("the issued certificate is invalid: {reason}"))
     }
 
-    fn refused<E: ToString>(&self, answer: Result<AdmissionResponse, E>) -> AdmissionError {
-        match answer {
+    fn error_for_response<E: ToString>(
+        &self,
+        response: Result<AdmissionResponse, E>,
+    ) -> AdmissionError {
+        match response {
             Ok(AdmissionResponse::Refused(refusal)) => AdmissionError::Refused {
                 core: self.core.clone(),
                 refusal,
             },
-            Ok(_) => self.unusable("it answered another question"),
-            Err(error) => self.unusable(error),
+            Ok(_) => self.invalid_response("the response does not match the request"),
+            Err(error) => self.invalid_response(error),
         }
     }
 
-    fn unusable(&self, detail: impl ToString) -> AdmissionError {
-        AdmissionError::Unusable {
+    fn invalid_response(&self, detail: impl ToString) -> AdmissionError {
+        AdmissionError::InvalidResponse {
             core: self.core.clone(),
             detail: detail.to_string(),
         }
     }
 }
 
-fn application(
+fn build_application(
     applicant: &Applicant<'_>,
-    visit: &JoinConnection,
+    connection: &JoinConnection,
 ) -> Result<JoinApplication, AdmissionError> {
     let proof = match (applicant.token, applicant.cookie) {
         (Some(token), _) => Proof::Token {
             id: token.id,
-            signature: token.prove(visit.binding())?,
+            signature: token.prove(connection.binding())?,
         },
         (None, Some(cookie)) => Proof::Cookie {
-            tag: cookie.prove(Prover::Joiner, visit.binding()),
+            tag: cookie.prove(Prover::Joiner, connection.binding()),
         },
         (None, None) => return Err(AdmissionError::NoProof),
     };
@@ -330,20 +355,23 @@ fn application(
     Ok(JoinApplication {
         protocols: applicant.transport.protocols,
         candidate: applicant.candidate.clone(),
-        possession: key.prove(visit.binding())?,
+        key_proof: key.prove(connection.binding())?,
         proof,
-        certificates: applicant.pki.map_or_else(Vec::new, shown),
+        certificates: applicant
+            .external_credentials
+            .map_or_else(Vec::new, der_chain),
     })
 }
 
-fn shown(own: &Credentials) -> Vec<Vec<u8>> {
-    let chain = own.chain().into_iter();
+fn der_chain(credentials: &Credentials) -> Vec<Vec<u8>> {
+    let chain = credentials.chain().into_iter();
     chain.map(|certificate| certificate.to_vec()).collect()
 }
 
 impl AdmissionError {
-    pub fn is_passing(&self) -> bool {
-        matches!(self, Self::Refused { refusal, .. } if refusal.is_passing())
+    /// Whether the same request may succeed later without operator action.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Refused { refusal, .. } if refusal.is_transient())
     }
 }
 
@@ -364,20 +392,20 @@ mod tests {
     }
 
     #[test]
-    fn who_was_named_comes_first_and_nobody_twice() {
-        let named = ["new:1".to_owned(), "i2:4370".to_owned()];
+    fn explicit_addresses_come_first_without_duplicates() {
+        let explicit = ["new:1".to_owned(), "i2:4370".to_owned()];
         let cores = [core(1), core(2), core(3)];
-        let dial = BTreeMap::from([(core(3).name, "proxy:1".to_owned())]);
-        let place = |name: &str, addresses: &[&str]| CoreTarget {
+        let dial_overrides = BTreeMap::from([(core(3).name, "proxy:1".to_owned())]);
+        let target = |name: &str, addresses: &[&str]| CoreTarget {
             name: name.to_owned(),
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };
         let expected = [
-            place("new:1", &["new:1"]),
-            place("i2:4370", &["i2:4370"]),
-            place("core1@h1", &["h1:4370", "i1:4370"]),
-            place("core3@h3", &["proxy:1"]),
+            target("new:1", &["new:1"]),
+            target("i2:4370", &["i2:4370"]),
+            target("core1@h1", &["h1:4370", "i1:4370"]),
+            target("core3@h3", &["proxy:1"]),
         ];
-        assert_eq!(places(&named, &cores, &dial), expected);
+        assert_eq!(join_targets(&explicit, &cores, &dial_overrides), expected);
     }
 }

@@ -1,4 +1,8 @@
-//! Visits of those who are no members yet: the joiner's end and the member's.
+//! Join connections: QUIC connections from nodes that are not members yet and present no client
+//! certificate. Contains the client, [`JoinConnection`], and the server loop.
+//!
+//! Such a connection may only use the admission service, with small messages and for a limited
+//! time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,57 +19,58 @@ use crate::connection::dial;
 use crate::connection::handshake::{self, HandshakeError};
 use crate::connection::refusal_log::RefusalLog;
 use crate::environment::Environment;
-use crate::pki::credentials::{Credentials, CredentialsError, stranger_config};
+use crate::pki::credentials::{Credentials, CredentialsError, join_client_config};
 use crate::pki::identity::PeerIdentity;
 use crate::pki::verifier::{Trust, UntrustedReason};
 use crate::rpc::channel::RpcChannel;
 use crate::rpc::frame::Preface;
-use crate::rpc::server::Host;
+use crate::rpc::server::StreamServer;
 use crate::rpc::service::{Caller, Serve, Service};
 use crate::tasks::TaskGroup;
 
-/// A request to be let in and its answer are small.
-const MESSAGE_BYTES: usize = 64 * 1024;
-/// Being let in takes a commit.
-const VISIT: Duration = Duration::from_secs(30);
+/// Maximum size of an admission request or response.
+const MAX_MESSAGE_BYTES: usize = 64 * 1024;
+/// The server closes a join connection after this long. Admission must wait for a Raft commit.
+const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
+/// TLS exporter label from which the session binding is derived.
 const BINDING_LABEL: &[u8] = b"EXPORTER-quorate-admission-v1";
 
-/// A joiner's connection to a member. Closed when dropped.
+/// A joining node's connection to a cluster member. Closed when dropped.
 #[derive(Debug)]
 pub struct JoinConnection {
     binding: SessionBinding,
-    host: PeerIdentity,
-    lane: RpcChannel,
+    server_identity: PeerIdentity,
+    channel: RpcChannel,
     quic: quinn::Connection,
     endpoint: Endpoint,
-    /// The lane's tasks end with it.
+    /// Dropping this stops the channel's tasks.
     _tasks: TaskGroup,
 }
 
-/// Why there is no answer from a member.
+/// Why a join connection, or a request on it, failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinConnectionError {
-    #[error("nobody answered: {tried}")]
-    NobodyAnswers { tried: String },
-    /// Whoever answered is not of the cluster that the token was made for.
-    #[error("whoever answered does not belong to the cluster that the token names ({tried})")]
-    OtherAuthority { tried: String },
-    #[error("its certificate is none of a node: {0}")]
-    NoNode(String),
+    #[error("no node responded: {attempts}")]
+    Unreachable { attempts: String },
+    /// The server's certificate does not chain to the CA that the join token pins.
+    #[error("the responding node does not belong to the cluster that the token names ({attempts})")]
+    UnknownCa { attempts: String },
+    #[error("its certificate is not a node certificate: {0}")]
+    InvalidIdentity(String),
     #[error("it closed the connection: {0}")]
     Closed(String),
-    #[error("it did not answer within {seconds} s")]
+    #[error("it did not respond within {seconds} s")]
     Timeout { seconds: u64 },
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    #[error("the endpoint did not start: {0}")]
+    #[error("cannot start the QUIC endpoint: {0}")]
     Endpoint(String),
 }
 
 impl JoinConnection {
-    /// Dials the addresses of one node; nothing secret is sent. Who answers
-    /// has been checked as far as `trust` says.
-    pub async fn begin(
+    /// Connects to one node at any of `addresses` and verifies its certificate according to
+    /// `trust`. Sends nothing secret.
+    pub async fn connect(
         environment: &Environment,
         config: &TransportConfig,
         socket: Arc<dyn AsyncUdpSocket>,
@@ -81,10 +86,10 @@ impl JoinConnection {
             Arc::clone(&environment.runtime),
         )
         .map_err(|error| JoinConnectionError::Endpoint(error.to_string()))?;
-        let crypto = stranger_config(trust, Arc::clone(&environment.time))?;
+        let crypto = join_client_config(trust, Arc::clone(&environment.time))?;
         let mut client = quinn::ClientConfig::new(crypto);
-        client.transport_config(config.quic_to_peers());
-        let dialed = dial::race(environment, config, addresses, |address| {
+        client.transport_config(config.outgoing_quic_config());
+        let attempt = dial::race_addresses(environment, config, addresses, |address| {
             let connecting = endpoint.connect_with(client.clone(), address, dial::SERVER_NAME);
             async move {
                 let connecting =
@@ -92,57 +97,62 @@ impl JoinConnection {
                 Ok(connecting.await?)
             }
         });
-        let quic = dialed.await.map_err(|(tried, error)| match error {
-            Some(HandshakeError::OtherAuthority) => JoinConnectionError::OtherAuthority { tried },
-            _ => JoinConnectionError::NobodyAnswers { tried },
+        let quic = attempt.await.map_err(|(attempts, error)| match error {
+            Some(HandshakeError::UnknownCa) => JoinConnectionError::UnknownCa { attempts },
+            _ => JoinConnectionError::Unreachable { attempts },
         })?;
-        let host = handshake::identity(&quic)
-            .map_err(|error| JoinConnectionError::NoNode(error.to_string()))?;
-        let closed = |error: quinn::ConnectionError| JoinConnectionError::Closed(error.to_string());
-        let stream = quic.open_bi().await.map_err(closed)?;
+        let server_identity = handshake::peer_identity(&quic)
+            .map_err(|error| JoinConnectionError::InvalidIdentity(error.to_string()))?;
+        let closed_error =
+            |error: quinn::ConnectionError| JoinConnectionError::Closed(error.to_string());
+        let stream = quic.open_bi().await.map_err(closed_error)?;
         let tasks = TaskGroup::new(Arc::clone(&environment.runtime));
         let preface = Preface {
             service: Service::Admission,
         };
-        let line = ConnectionContext {
+        let context = ConnectionContext {
             quic: quic.clone(),
             refusals: Arc::default(),
         };
         Ok(Self {
-            binding: binding(&quic).map_err(JoinConnectionError::Closed)?,
-            host,
-            lane: RpcChannel::open(&tasks, &line, preface, stream, MESSAGE_BYTES),
+            binding: export_binding(&quic).map_err(JoinConnectionError::Closed)?,
+            server_identity,
+            channel: RpcChannel::open(&tasks, &context, preface, stream, MAX_MESSAGE_BYTES),
             quic,
             endpoint,
             _tasks: tasks,
         })
     }
 
-    /// What a proof has to be bound to.
+    /// The value that binds proofs to this TLS session.
     pub fn binding(&self) -> &SessionBinding {
         &self.binding
     }
 
-    /// Whom the certificate of the visited node speaks for.
-    pub fn host(&self) -> &PeerIdentity {
-        &self.host
+    /// The identity in the server's certificate.
+    pub fn server_identity(&self) -> &PeerIdentity {
+        &self.server_identity
     }
 
-    /// Whether a member with these credentials would accept the visited node.
-    pub fn check_host(&self, ours: &Credentials, now: Timestamp) -> Result<(), UntrustedReason> {
-        ours.check(&handshake::shown_chain(&self.quic), now)
+    /// Verifies the server's certificate against the CAs that `credentials` trusts.
+    pub fn verify_server(
+        &self,
+        credentials: &Credentials,
+        now: Timestamp,
+    ) -> Result<(), UntrustedReason> {
+        credentials.verify_chain(&handshake::peer_chain(&self.quic), now)
     }
 
-    pub async fn ask(
+    pub async fn call(
         &self,
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, JoinConnectionError> {
-        let answer = tokio::time::timeout(timeout, self.lane.call(request)).await;
-        let answer = answer.map_err(|_| JoinConnectionError::Timeout {
+        let response = tokio::time::timeout(timeout, self.channel.call(request)).await;
+        let response = response.map_err(|_| JoinConnectionError::Timeout {
             seconds: timeout.as_secs(),
         })?;
-        answer.map_err(|_| {
+        response.map_err(|_| {
             let reason = self.quic.close_reason();
             JoinConnectionError::Closed(
                 reason.map_or_else(String::new, |reason| reason.to_string()),
@@ -151,14 +161,14 @@ impl JoinConnection {
     }
 }
 
-/// For tests of the other side.
+/// Support for testing the server side.
 #[doc(hidden)]
 impl JoinConnection {
-    /// Opens a stream, writes what is no protocol of ours, and says how the
-    /// connection ended.
-    pub async fn misbehave(&self, bytes: Bytes) -> String {
+    /// Writes arbitrary bytes to a new stream, waits for the connection to close and returns the
+    /// reason.
+    pub async fn send_raw_until_closed(&self, bytes: Bytes) -> String {
         if let Ok((mut send, _receive)) = self.quic.open_bi().await {
-            // The other side may close in the midst of it.
+            // The server may close the connection during the write.
             let _ = send.write_all(&bytes).await;
             return self.quic.closed().await.to_string();
         }
@@ -172,37 +182,38 @@ impl Drop for JoinConnection {
     }
 }
 
-/// Serves a stranger for as long as it takes to be let in.
+/// Serves admission requests on an unauthenticated connection until it closes or
+/// `MAX_CONNECTION_LIFETIME` elapses.
 pub(crate) async fn serve(
     quic: quinn::Connection,
-    place: AdmissionSlot,
-    serve: Arc<dyn Serve>,
+    slot: AdmissionSlot,
+    handler: Arc<dyn Serve>,
     refusals: Arc<RefusalLog>,
     tasks: TaskGroup,
 ) {
-    let Ok(binding) = binding(&quic) else {
+    let Ok(binding) = export_binding(&quic) else {
         return quic.close(0_u32.into(), b"no session binding");
     };
-    let host = Host {
-        line: ConnectionContext {
+    let server = StreamServer {
+        context: ConnectionContext {
             quic: quic.clone(),
             refusals,
         },
-        caller: Caller::Stranger(binding),
-        serve: Arc::new(TrackedService {
-            guest: Arc::clone(&place.guest),
-            serve,
+        caller: Caller::Unauthenticated(binding),
+        handler: Arc::new(TrackedService {
+            occupant: Arc::clone(&slot.occupant),
+            handler,
         }),
-        limit: MESSAGE_BYTES,
-        flow_limit: MESSAGE_BYTES,
+        max_message_bytes: MAX_MESSAGE_BYTES,
+        max_one_way_frame_bytes: MAX_MESSAGE_BYTES,
     };
-    let served = host.run(tasks);
-    // Whoever stays longer is none who wants to join.
-    let _ = tokio::time::timeout(VISIT, served).await;
-    quic.close(0_u32.into(), b"the visit is over");
+    let serving = server.run(tasks);
+    // A genuine join finishes well within the limit.
+    let _ = tokio::time::timeout(MAX_CONNECTION_LIFETIME, serving).await;
+    quic.close(0_u32.into(), b"the join connection has expired");
 }
 
-fn binding(quic: &quinn::Connection) -> Result<SessionBinding, String> {
+fn export_binding(quic: &quinn::Connection) -> Result<SessionBinding, String> {
     let mut bytes = [0; 32];
     quic.export_keying_material(&mut bytes, BINDING_LABEL, b"")
         .map_err(|error| format!("{error:?}"))?;

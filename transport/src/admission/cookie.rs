@@ -1,9 +1,7 @@
-//! The shared secret of a cluster that is set up from a template: every node
-//! has it, so it needs no token.
+//! Authentication by cookie: a secret configured on every node, so that no join token is needed.
 //!
-//! Both sides prove that they know it, each for the TLS session at hand and
-//! for its own direction: a node in between can neither pass a proof on nor
-//! send it back.
+//! Both sides prove that they know the cookie. Each proof is bound to the TLS session and to the
+//! prover's side, so a man in the middle can neither relay nor reflect it.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -12,14 +10,14 @@ use ring::{hmac, pbkdf2};
 
 use crate::admission::token::SessionBinding;
 
-/// Makes guessing slow for whoever got hold of a proof. Done once a start.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).unwrap();
+/// Slows down brute-force attacks on a captured proof. The key is derived once per start.
+const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).unwrap();
 
-/// The key that is derived from the cookie.
+/// The HMAC key derived from the cookie.
 #[derive(Clone)]
 pub struct CookieKey(hmac::Key);
 
-/// Who proves.
+/// The side of the connection that creates a proof.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prover {
     Joiner,
@@ -27,12 +25,13 @@ pub enum Prover {
 }
 
 impl CookieKey {
-    /// Clusters of different names have different keys, even of one cookie.
+    /// Derives the key. The cluster name is the salt, so clusters with different names get
+    /// different keys from the same cookie.
     pub fn derive(cookie: &str, cluster_name: &str) -> Self {
         let mut key = [0; 32];
         pbkdf2::derive(
             pbkdf2::PBKDF2_HMAC_SHA256,
-            ITERATIONS,
+            PBKDF2_ITERATIONS,
             cluster_name.as_bytes(),
             cookie.as_bytes(),
             &mut key,
@@ -40,29 +39,29 @@ impl CookieKey {
         Self(hmac::Key::new(hmac::HMAC_SHA256, &key))
     }
 
-    /// For other ways in which nodes of the cluster recognize each other.
-    pub fn secret_for(&self, purpose: &[u8]) -> [u8; 32] {
+    /// Derives an independent secret for another use, such as authenticating multicast discovery.
+    pub fn derive_secret(&self, purpose: &[u8]) -> [u8; 32] {
         let mut secret = [0; 32];
         secret.copy_from_slice(hmac::sign(&self.0, purpose).as_ref());
         secret
     }
 
     pub fn prove(&self, prover: Prover, session: &SessionBinding) -> Vec<u8> {
-        let tag = hmac::sign(&self.0, &text(prover, session));
+        let tag = hmac::sign(&self.0, &proof_input(prover, session));
         tag.as_ref().to_vec()
     }
 
-    pub fn is_proof(&self, prover: Prover, session: &SessionBinding, proof: &[u8]) -> bool {
-        hmac::verify(&self.0, &text(prover, session), proof).is_ok()
+    pub fn verify(&self, prover: Prover, session: &SessionBinding, proof: &[u8]) -> bool {
+        hmac::verify(&self.0, &proof_input(prover, session), proof).is_ok()
     }
 }
 
-fn text(prover: Prover, session: &SessionBinding) -> Vec<u8> {
-    let prover: &[u8] = match prover {
+fn proof_input(prover: Prover, session: &SessionBinding) -> Vec<u8> {
+    let label: &[u8] = match prover {
         Prover::Joiner => b"quorate admission by cookie v1, joiner",
         Prover::Member => b"quorate admission by cookie v1, member",
     };
-    [prover, &session.0].concat()
+    [label, &session.0].concat()
 }
 
 impl fmt::Debug for CookieKey {
@@ -76,18 +75,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_holds_for_its_cookie_cluster_side_and_session() {
+    fn proof_is_bound_to_cookie_cluster_side_and_session() {
         let key = CookieKey::derive("a cookie", "quorate");
         let session = SessionBinding([1; 32]);
         let proof = key.prove(Prover::Joiner, &session);
-        assert!(key.is_proof(Prover::Joiner, &session, &proof));
-        assert!(!key.is_proof(Prover::Member, &session, &proof));
-        assert!(!key.is_proof(Prover::Joiner, &SessionBinding([2; 32]), &proof));
+        assert!(key.verify(Prover::Joiner, &session, &proof));
+        assert!(!key.verify(Prover::Member, &session, &proof));
+        assert!(!key.verify(Prover::Joiner, &SessionBinding([2; 32]), &proof));
         for other in [
             CookieKey::derive("other", "quorate"),
             CookieKey::derive("a cookie", "other"),
         ] {
-            assert!(!other.is_proof(Prover::Joiner, &session, &proof));
+            assert!(!other.verify(Prover::Joiner, &session, &proof));
         }
     }
 }

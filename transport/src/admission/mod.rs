@@ -1,4 +1,15 @@
-//! How a node that is no member yet asks to be let in: what is said, and the asker's side.
+//! Admission: how a node that is not a member yet authenticates to a core and joins its cluster.
+//!
+//! This module holds the messages, the proofs and the joining side. Cores decide on the requests
+//! elsewhere.
+//!
+//! - `client`: the joining node's side of the exchange.
+//! - `connection`: the QUIC connection, without a client certificate, that carries it.
+//! - `cookie`, `token`: the two kinds of credential that admit a node.
+//! - `probe`: requests with which cores find each other before a cluster exists.
+//! - `slots`: the server's limit on concurrent join connections.
+//! - `stored_credentials`: the key and certificates that an admitted node persists.
+//! - `wire`: request and response types.
 
 mod client;
 pub(crate) mod connection;
@@ -9,7 +20,9 @@ mod stored_credentials;
 pub(crate) mod token;
 mod wire;
 
-pub use client::{AdmissionClient, AdmissionError, AdmissionGrant, Applicant, CoreTarget, places};
+pub use client::{
+    AdmissionClient, AdmissionError, AdmissionGrant, Applicant, CoreTarget, join_targets,
+};
 pub use probe::{ProbeError, ProbeRefusal, ProbeReply, ProbeRequest, Prober};
 pub use stored_credentials::StoredCredentials;
 pub use wire::{

@@ -1,4 +1,7 @@
-//! How a core that is in no cluster asks others what they are: the words, and the asker's side.
+//! Bootstrap probes: how a core without a cluster asks other cores for their state, and for their
+//! promise to support a founder. Contains the messages and the client side.
+//!
+//! Both sides authenticate with the cookie, the secret that all nodes share.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,47 +25,49 @@ use crate::pki::credentials::Credentials;
 use crate::pki::identity::Subject;
 use crate::pki::verifier::{Trust, UntrustedReason};
 
-const QUESTION: Format = Format::new(*b"QMET", 1);
-const ANSWER: Format = Format::new(*b"QMTA", 1);
-/// Whoever lives answers at once; a promise waits for a disk.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_FORMAT: Format = Format::new(*b"QMET", 1);
+const REPLY_FORMAT: Format = Format::new(*b"QMTA", 1);
+/// A live core replies immediately, or after one disk write if it gives a promise.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The question. It tells nothing that a stranger may not know.
+/// A probe. It is sent before the receiver is authenticated, so it contains nothing confidential.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProbeRequest {
     pub protocols: ProtocolRange,
     pub cluster_name: ClusterName,
-    /// Shows that this side knows the cookie.
-    pub tag: Vec<u8>,
-    /// With how many cores the asker forms a cluster.
-    pub expects: Option<u16>,
-    /// What the other side is to promise, if it can.
-    pub asked: Option<BootstrapPromise>,
+    /// Proves that the sender knows the cookie.
+    pub cookie_proof: Vec<u8>,
+    /// The number of cores with which the sender expects to form a cluster.
+    pub expected_cores: Option<u16>,
+    /// The promise that the receiver is asked to give, if it can.
+    pub requested_promise: Option<BootstrapPromise>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ProbeReply {
-    Met {
-        sighting: ProbeResponse,
-        /// Shows that the other side knows the cookie too.
-        tag: Vec<u8>,
+    Accepted {
+        response: ProbeResponse,
+        /// Proves that the responder knows the cookie too.
+        cookie_proof: Vec<u8>,
     },
     Refused(ProbeRefusal),
 }
 
+/// Why a core refused a probe.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum ProbeRefusal {
-    #[error("it is of the cluster {name}, and cluster.name says otherwise here")]
-    OtherCluster { name: ClusterName },
-    #[error("it has another node.cookie, or none")]
+    #[error("it belongs to cluster {name}, which differs from this node's cluster.name")]
+    ClusterMismatch { name: ClusterName },
+    #[error("it has a different node.cookie, or none")]
     WrongCookie,
     #[error(transparent)]
     Protocol(#[from] NoCommonProtocol),
 }
 
 impl ProbeRefusal {
-    /// Which build is ours, the other side has seen the other way round.
-    fn seen_from_here(self) -> Self {
+    /// Swaps `ours` and `theirs` in a protocol mismatch, which the responder reported from its own
+    /// perspective.
+    fn swap_perspective(self) -> Self {
         match self {
             Self::Protocol(NoCommonProtocol { ours, theirs }) => Self::Protocol(NoCommonProtocol {
                 ours: theirs,
@@ -73,117 +78,131 @@ impl ProbeRefusal {
     }
 }
 
-/// What a node has that looks for others.
+/// The settings and credentials with which a core sends probes.
 #[derive(Clone, Copy)]
 pub struct Prober<'a> {
     pub environment: &'a Environment,
     pub transport: &'a TransportConfig,
     pub cookie: &'a CookieKey,
-    /// Of the operator's own authority.
-    pub pki: Option<&'a Credentials>,
+    /// Credentials issued by the operator's own CA, if configured.
+    pub external_credentials: Option<&'a Credentials>,
     pub cluster_name: &'a ClusterName,
-    pub expects: Option<u16>,
+    pub expected_cores: Option<u16>,
     pub now: Timestamp,
 }
 
-/// Why an address led to no core of this cluster, or of one to be.
+/// Why a probe did not find a core of this cluster, formed or still forming.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
     #[error("{0}")]
-    Visit(#[from] JoinConnectionError),
+    Connection(#[from] JoinConnectionError),
     #[error("it is a replicant")]
     Replicant,
-    /// It may be that of a node that has another one, too.
-    #[error("this is an address of IPv6, and transport.bind one of IPv4")]
-    OtherFamily,
+    /// The node may still be reachable at another of its addresses.
+    #[error("the address is IPv6, but transport.bind is IPv4")]
+    AddressFamilyMismatch,
     #[error("{0}")]
     Refused(ProbeRefusal),
-    #[error("it does not know the cookie that it accepted")]
-    NoCookieBack,
-    #[error("its certificate is none of an authority of transport.ca: {0}")]
-    OtherPki(UntrustedReason),
-    #[error("it has a certificate of its operator's own authority, and this node has none")]
-    NoPki,
-    #[error("it answered what cannot be used: {0}")]
-    Unusable(String),
+    #[error("it accepted the cookie but did not prove that it knows it")]
+    InvalidCookieProof,
+    #[error("its certificate is not valid under the CAs in transport.ca: {0}")]
+    UntrustedCertificate(UntrustedReason),
+    #[error("it uses a certificate from an external CA, but this node has none")]
+    ExternalCertificateRequired,
+    #[error("invalid response: {0}")]
+    InvalidResponse(String),
 }
 
 impl ProbeError {
-    /// Whether nobody is there who could be of this cluster, as far as it can be told.
-    pub const fn is_foreign(&self) -> bool {
+    /// Whether bootstrap can ignore the address because, as far as can be told, it does not lead to
+    /// a core of this cluster.
+    pub const fn is_ignorable(&self) -> bool {
         matches!(
             self,
-            Self::Replicant | Self::OtherFamily | Self::Refused(ProbeRefusal::OtherCluster { .. })
+            Self::Replicant
+                | Self::AddressFamilyMismatch
+                | Self::Refused(ProbeRefusal::ClusterMismatch { .. })
         )
     }
 }
 
 impl Prober<'_> {
-    /// Asks whoever is at this address what it is, and perhaps for a promise.
-    pub async fn meet(
+    /// Asks the core at `address` for its state and, optionally, for a promise.
+    pub async fn probe(
         &self,
         address: &str,
         socket: Arc<dyn AsyncUdpSocket>,
-        asked: Option<BootstrapPromise>,
+        requested_promise: Option<BootstrapPromise>,
     ) -> Result<ProbeResponse, ProbeError> {
         let addresses = [address.to_owned()];
-        let is_v6 = address.parse().is_ok_and(|it: SocketAddr| it.is_ipv6());
-        if is_v6 && socket.local_addr().is_ok_and(|own| own.is_ipv4()) {
-            return Err(ProbeError::OtherFamily);
+        let is_v6 = address
+            .parse()
+            .is_ok_and(|parsed: SocketAddr| parsed.is_ipv6());
+        if is_v6 && socket.local_addr().is_ok_and(|local| local.is_ipv4()) {
+            return Err(ProbeError::AddressFamilyMismatch);
         }
-        let visit = JoinConnection::begin(
+        let connection = JoinConnection::connect(
             self.environment,
             self.transport,
             socket,
             &addresses,
-            Trust::ProofLater,
+            Trust::AnyCa,
         );
-        let visit = visit.await?;
-        if !visit.host().roles.is_core() {
+        let connection = connection.await?;
+        if !connection.server_identity().roles.is_core() {
             return Err(ProbeError::Replicant);
         }
-        match self.pki {
-            Some(own) => visit
-                .check_host(own, self.now)
-                .map_err(ProbeError::OtherPki)?,
-            None if matches!(visit.host().subject, Subject::Name(_)) => {
-                return Err(ProbeError::NoPki);
+        match self.external_credentials {
+            Some(credentials) => connection
+                .verify_server(credentials, self.now)
+                .map_err(ProbeError::UntrustedCertificate)?,
+            None if matches!(connection.server_identity().subject, Subject::Name(_)) => {
+                return Err(ProbeError::ExternalCertificateRequired);
             }
             None => {}
         }
-        let question = ProbeRequest {
+        let request = ProbeRequest {
             protocols: self.transport.protocols,
             cluster_name: self.cluster_name.clone(),
-            tag: self.cookie.prove(Prover::Joiner, visit.binding()),
-            expects: self.expects,
-            asked,
+            cookie_proof: self.cookie.prove(Prover::Joiner, connection.binding()),
+            expected_cores: self.expected_cores,
+            requested_promise,
         };
-        let answer = visit.ask(question.encode(), TIMEOUT).await?;
-        match ProbeReply::decode(&answer) {
-            Ok(ProbeReply::Met { sighting, tag }) => {
-                if self.cookie.is_proof(Prover::Member, visit.binding(), &tag) {
-                    Ok(sighting)
+        let reply = connection.call(request.encode(), PROBE_TIMEOUT).await?;
+        match ProbeReply::decode(&reply) {
+            Ok(ProbeReply::Accepted {
+                response,
+                cookie_proof,
+            }) => {
+                if self
+                    .cookie
+                    .verify(Prover::Member, connection.binding(), &cookie_proof)
+                {
+                    Ok(response)
                 } else {
-                    Err(ProbeError::NoCookieBack)
+                    Err(ProbeError::InvalidCookieProof)
                 }
             }
-            Ok(ProbeReply::Refused(refusal)) => Err(ProbeError::Refused(refusal.seen_from_here())),
-            Err(error) => Err(ProbeError::Unusable(error.to_string())),
+            Ok(ProbeReply::Refused(refusal)) => {
+                Err(ProbeError::Refused(refusal.swap_perspective()))
+            }
+            Err(error) => Err(ProbeError::InvalidResponse(error.to_string())),
         }
     }
 }
 
 impl ProbeRequest {
     pub fn encode(&self) -> Bytes {
-        Bytes::from(frame::seal(QUESTION, self))
+        Bytes::from(frame::encode(REQUEST_FORMAT, self))
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        frame::open(QUESTION, bytes)
+        frame::decode(REQUEST_FORMAT, bytes)
     }
 
-    /// Whether the asker may know what this node is; if so, the proof for it.
-    pub fn check(
+    /// Checks the sender's protocol versions, cluster name and cookie proof. Returns this node's
+    /// cookie proof for the reply.
+    pub fn authenticate(
         &self,
         protocols: ProtocolRange,
         cluster_name: &ClusterName,
@@ -193,9 +212,10 @@ impl ProbeRequest {
         protocols.check(self.protocols)?;
         if self.cluster_name != *cluster_name {
             let name = cluster_name.clone();
-            return Err(ProbeRefusal::OtherCluster { name });
+            return Err(ProbeRefusal::ClusterMismatch { name });
         }
-        let cookie = cookie.filter(|it| it.is_proof(Prover::Joiner, session, &self.tag));
+        let cookie =
+            cookie.filter(|cookie| cookie.verify(Prover::Joiner, session, &self.cookie_proof));
         let cookie = cookie.ok_or(ProbeRefusal::WrongCookie)?;
         Ok(cookie.prove(Prover::Member, session))
     }
@@ -203,19 +223,19 @@ impl ProbeRequest {
 
 impl ProbeReply {
     pub fn encode(&self) -> Bytes {
-        Bytes::from(frame::seal(ANSWER, self))
+        Bytes::from(frame::encode(REPLY_FORMAT, self))
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        frame::open(ANSWER, bytes)
+        frame::decode(REPLY_FORMAT, bytes)
     }
 }
 
 impl std::fmt::Debug for ProbeRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Question")
+        f.debug_struct("ProbeRequest")
             .field("cluster_name", &self.cluster_name)
-            .field("asked", &self.asked)
+            .field("requested_promise", &self.requested_promise)
             .finish_non_exhaustive()
     }
 }

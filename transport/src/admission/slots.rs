@@ -1,5 +1,8 @@
-//! Strangers who are being let in: only so many at once, and whoever asks nothing
-//! makes room for the next.
+//! Limits the number of concurrent join connections, which are unauthenticated, and the number of
+//! requests on each.
+//!
+//! When all slots are taken, the oldest connection without a request in progress is evicted, so
+//! idle connections cannot lock out a joining node.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,90 +14,98 @@ use futures::future::BoxFuture;
 use crate::connection::{CloseCode, close};
 use crate::rpc::service::{Caller, Serve, Service};
 
-/// Who wants to be let in asks two, on each of its visits. Guessing is to cost a
-/// handshake, and to keep no place.
-const QUESTIONS: u32 = 4;
+/// A joining node sends two requests per connection. The limit makes guessing credentials cost a
+/// handshake every few attempts, and stops a guesser from holding a slot.
+const MAX_REQUESTS_PER_CONNECTION: u32 = 4;
 
-/// The longest here first.
+/// The open join connections, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct AdmissionSlots {
-    present: Mutex<Vec<Arc<SlotOccupant>>>,
+    occupants: Mutex<Vec<Arc<SlotOccupant>>>,
 }
 
+/// A join connection that holds a slot.
 #[derive(Debug)]
 pub(crate) struct SlotOccupant {
     quic: quinn::Connection,
-    /// A request of it is being served.
-    is_asking: AtomicBool,
-    asked: AtomicU32,
+    /// Set while a request is being served, which protects the connection from eviction.
+    is_busy: AtomicBool,
+    request_count: AtomicU32,
 }
 
-/// A guest's place, free again when it is dropped.
+/// Guard that frees a connection's slot when dropped.
 #[derive(Debug)]
 pub(crate) struct AdmissionSlot {
-    guests: Arc<AdmissionSlots>,
-    pub(crate) guest: Arc<SlotOccupant>,
+    slots: Arc<AdmissionSlots>,
+    pub(crate) occupant: Arc<SlotOccupant>,
 }
 
-/// Serves one guest, and notes when it asks.
+/// Wraps the request handler of one join connection to count its requests and mark it busy.
 pub(crate) struct TrackedService {
-    pub(crate) guest: Arc<SlotOccupant>,
-    pub(crate) serve: Arc<dyn Serve>,
+    pub(crate) occupant: Arc<SlotOccupant>,
+    pub(crate) handler: Arc<dyn Serve>,
 }
 
 impl AdmissionSlots {
-    /// None when all places are taken by those who ask.
-    pub(crate) fn receive(
+    /// Takes a slot for `quic`, evicting an idle connection if necessary. Returns `None` if all
+    /// `capacity` slots are busy.
+    pub(crate) fn try_acquire(
         self: &Arc<Self>,
         quic: quinn::Connection,
-        places: usize,
+        capacity: usize,
     ) -> Option<AdmissionSlot> {
-        let mut present = self.locked();
-        if present.len() >= places {
-            let silent = present
+        let mut occupants = self.lock();
+        if occupants.len() >= capacity {
+            let idle_index = occupants
                 .iter()
-                .position(|it| !it.is_asking.load(Ordering::SeqCst))?;
-            let silent = present.remove(silent);
-            close(&silent.quic, CloseCode::Refused, "others want to be let in");
+                .position(|occupant| !occupant.is_busy.load(Ordering::SeqCst))?;
+            let evicted = occupants.remove(idle_index);
+            close(
+                &evicted.quic,
+                CloseCode::Refused,
+                "idle join connection evicted to make room for another",
+            );
         }
-        let guest = Arc::new(SlotOccupant {
+        let occupant = Arc::new(SlotOccupant {
             quic,
-            is_asking: AtomicBool::new(false),
-            asked: AtomicU32::new(0),
+            is_busy: AtomicBool::new(false),
+            request_count: AtomicU32::new(0),
         });
-        present.push(Arc::clone(&guest));
-        let guests = Arc::clone(self);
-        Some(AdmissionSlot { guests, guest })
+        occupants.push(Arc::clone(&occupant));
+        let slots = Arc::clone(self);
+        Some(AdmissionSlot { slots, occupant })
     }
 
-    fn locked(&self) -> MutexGuard<'_, Vec<Arc<SlotOccupant>>> {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Vec<Arc<SlotOccupant>>> {
+        self.occupants
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Serve for TrackedService {
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
-        let guest = Arc::clone(&self.guest);
-        if guest.asked.fetch_add(1, Ordering::SeqCst) >= QUESTIONS {
+        let occupant = Arc::clone(&self.occupant);
+        if occupant.request_count.fetch_add(1, Ordering::SeqCst) >= MAX_REQUESTS_PER_CONNECTION {
             close(
-                &guest.quic,
+                &occupant.quic,
                 CloseCode::Refused,
-                "a visit is for few questions",
+                "too many requests on a join connection",
             );
             return std::future::pending().boxed();
         }
-        guest.is_asking.store(true, Ordering::SeqCst);
-        let answer = self.serve.serve(caller, service, request);
-        answer
-            .inspect(move |_| guest.is_asking.store(false, Ordering::SeqCst))
+        occupant.is_busy.store(true, Ordering::SeqCst);
+        let response = self.handler.serve(caller, service, request);
+        response
+            .inspect(move |_| occupant.is_busy.store(false, Ordering::SeqCst))
             .boxed()
     }
 }
 
 impl Drop for AdmissionSlot {
     fn drop(&mut self) {
-        self.guests
-            .locked()
-            .retain(|guest| !Arc::ptr_eq(guest, &self.guest));
+        self.slots
+            .lock()
+            .retain(|occupant| !Arc::ptr_eq(occupant, &self.occupant));
     }
 }

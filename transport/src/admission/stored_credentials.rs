@@ -1,4 +1,4 @@
-//! What a member shows to others, as it stands on a disk.
+//! The on-disk form of a member's TLS credentials.
 
 use std::fmt;
 
@@ -9,24 +9,23 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 
 use crate::pki::credentials::{Credentials, CredentialsError};
 
-/// A certificate and its key, and the authorities that are trusted; the first
-/// of them made the certificate.
+/// A node's private key, its certificate and the CAs that it trusts. Certificates are DER-encoded.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct StoredCredentials {
     pub key: SecretKey,
     pub certificate: Vec<u8>,
-    /// By serial.
+    /// The trusted CAs as `(serial, certificate)`. The first one issued `certificate`.
     pub authorities: Vec<(u32, Vec<u8>)>,
-    pub issued: Timestamp,
+    pub issued_at: Timestamp,
 }
 
 impl StoredCredentials {
-    /// The serial of the authority that made the certificate.
-    pub fn signer(&self) -> u32 {
+    /// The serial of the CA that issued the certificate.
+    pub fn issuer_serial(&self) -> u32 {
         self.authorities.first().map_or(0, |(serial, _)| *serial)
     }
 
-    pub fn newest_trusted(&self) -> u32 {
+    pub fn newest_ca_serial(&self) -> u32 {
         self.authorities
             .iter()
             .map(|(serial, _)| *serial)
@@ -34,9 +33,10 @@ impl StoredCredentials {
             .unwrap_or(0)
     }
 
+    /// Parses and validates the stored key and certificates for use with TLS.
     pub fn load(&self) -> Result<Credentials, CredentialsError> {
         let key = PrivatePkcs8KeyDer::from(self.key.as_bytes().to_vec());
-        let trusted = self.authorities.iter().map(|(_, it)| it.clone().into());
+        let trusted = self.authorities.iter().map(|(_, der)| der.clone().into());
         Credentials::new(
             vec![self.certificate.clone().into()],
             key.into(),

@@ -1,9 +1,8 @@
-//! Join tokens: what an operator hands from a cluster to a node that is to
-//! join it.
+//! Join tokens: credentials that an operator creates on a cluster and passes to a joining node.
 //!
-//! A token pins the cluster's authority and carries an Ed25519 key. The cluster
-//! keeps the public half alone; a joiner signs the TLS session with it. So
-//! nothing that a cluster stores or a joiner sends can be used by anybody else.
+//! A token pins the cluster's CA and carries an Ed25519 private key. The cluster stores only the
+//! public key, and the joining node signs its TLS session with the private key. Nothing that the
+//! cluster stores or the node sends can therefore be reused by an attacker.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,37 +18,38 @@ use crate::pki::verifier::CaFingerprint;
 
 const PREFIX: &str = "qrt1-";
 const SEED_BYTES: usize = 32;
-const CHECK_BYTES: usize = 4;
-const TOKEN_BYTES: usize = 8 + 1 + 32 + SEED_BYTES + CHECK_BYTES;
-/// What is signed begins with this, so that a signature for one purpose is
-/// good for no other.
+const CHECKSUM_BYTES: usize = 4;
+/// Encoded size: ID, role, CA fingerprint, key seed and checksum.
+const TOKEN_BYTES: usize = 8 + 1 + 32 + SEED_BYTES + CHECKSUM_BYTES;
+/// Domain separation prefix, so that a signature made for one purpose is invalid for any other.
 const PROOF_CONTEXT: &[u8] = b"quorate admission by token v1";
 
 #[derive(Clone)]
 pub struct JoinToken {
     pub id: TokenId,
     pub role: TokenRole,
-    pub authority: CaFingerprint,
+    pub ca_fingerprint: CaFingerprint,
+    /// The seed of the Ed25519 key pair: the token's secret.
     seed: [u8; SEED_BYTES],
 }
 
-/// Binds a proof to one TLS session: both sides derive the same bytes from it
-/// and nobody in between can.
+/// Keying material exported from a TLS session. Only its two endpoints can derive it, so a proof
+/// that covers it is valid in that session alone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct SessionBinding(pub [u8; 32]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    #[error("a token begins with {PREFIX}")]
-    Prefix,
-    #[error("the token was mistyped or cut short")]
-    Damaged,
-    #[error("the system gives no random bytes")]
+    #[error("a token must start with {PREFIX}")]
+    MissingPrefix,
+    #[error("the token is mistyped or truncated")]
+    Malformed,
+    #[error("the system random number generator failed")]
     Random,
 }
 
 impl JoinToken {
-    pub fn make(role: TokenRole, authority: CaFingerprint) -> Result<Self, TokenError> {
+    pub fn generate(role: TokenRole, ca_fingerprint: CaFingerprint) -> Result<Self, TokenError> {
         let random = SystemRandom::new();
         let (mut id, mut seed) = ([0; 8], [0; SEED_BYTES]);
         random.fill(&mut id).map_err(|_| TokenError::Random)?;
@@ -57,53 +57,53 @@ impl JoinToken {
         Ok(Self {
             id: TokenId::new(u64::from_be_bytes(id)),
             role,
-            authority,
+            ca_fingerprint,
             seed,
         })
     }
 
-    /// The public half, which the cluster keeps.
+    /// The public key, which the cluster stores to verify proofs.
     pub fn public_key(&self) -> Result<[u8; 32], TokenError> {
         let mut key = [0; 32];
         key.copy_from_slice(self.key_pair()?.public_key().as_ref());
         Ok(key)
     }
 
-    /// Shows knowledge of the token in this session.
+    /// Signs `session` to prove possession of the token.
     pub fn prove(&self, session: &SessionBinding) -> Result<Vec<u8>, TokenError> {
-        let signature = self.key_pair()?.sign(&signed_text(session));
+        let signature = self.key_pair()?.sign(&proof_input(session));
         Ok(signature.as_ref().to_vec())
     }
 
-    /// The token as text; the one place where the secret shows.
+    /// Encodes the token as text. This is the only method that exposes the secret.
     pub fn reveal(&self) -> String {
         let mut bytes = Vec::with_capacity(TOKEN_BYTES);
         bytes.extend_from_slice(&self.id.get().to_be_bytes());
         bytes.push(role_tag(self.role));
-        bytes.extend_from_slice(self.authority.bytes());
+        bytes.extend_from_slice(self.ca_fingerprint.bytes());
         bytes.extend_from_slice(&self.seed);
-        let check = checksum(&bytes);
-        bytes.extend_from_slice(&check);
+        let checksum_bytes = checksum(&bytes);
+        bytes.extend_from_slice(&checksum_bytes);
         format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
     }
 
     fn key_pair(&self) -> Result<Ed25519KeyPair, TokenError> {
-        Ed25519KeyPair::from_seed_unchecked(&self.seed).map_err(|_| TokenError::Damaged)
+        Ed25519KeyPair::from_seed_unchecked(&self.seed).map_err(|_| TokenError::Malformed)
     }
 }
 
-/// Whether the proof was made with the token's secret, for this session.
-pub fn is_proof_of(key: &[u8; 32], session: &SessionBinding, proof: &[u8]) -> bool {
+/// Whether `proof` was made for `session` with the token whose public key is `key`.
+pub fn verify_token_proof(key: &[u8; 32], session: &SessionBinding, proof: &[u8]) -> bool {
     UnparsedPublicKey::new(&ED25519, key)
-        .verify(&signed_text(session), proof)
+        .verify(&proof_input(session), proof)
         .is_ok()
 }
 
-fn signed_text(session: &SessionBinding) -> Vec<u8> {
+fn proof_input(session: &SessionBinding) -> Vec<u8> {
     [PROOF_CONTEXT, &session.0].concat()
 }
 
-fn checksum(bytes: &[u8]) -> [u8; CHECK_BYTES] {
+fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let [a, b, c, d, ..] = xxh3_64(bytes).to_be_bytes();
     [a, b, c, d]
 }
@@ -119,27 +119,30 @@ impl FromStr for JoinToken {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let encoded = text.trim().strip_prefix(PREFIX).ok_or(TokenError::Prefix)?;
+        let encoded = text
+            .trim()
+            .strip_prefix(PREFIX)
+            .ok_or(TokenError::MissingPrefix)?;
         let bytes = BASE64URL_NOPAD
             .decode(encoded.as_bytes())
-            .map_err(|_| TokenError::Damaged)?;
-        let bytes: [u8; TOKEN_BYTES] = bytes.try_into().map_err(|_| TokenError::Damaged)?;
-        let (body, check) = bytes.split_at(TOKEN_BYTES - CHECK_BYTES);
-        if checksum(body) != check {
-            return Err(TokenError::Damaged);
+            .map_err(|_| TokenError::Malformed)?;
+        let bytes: [u8; TOKEN_BYTES] = bytes.try_into().map_err(|_| TokenError::Malformed)?;
+        let (body, checksum_bytes) = bytes.split_at(TOKEN_BYTES - CHECKSUM_BYTES);
+        if checksum(body) != checksum_bytes {
+            return Err(TokenError::Malformed);
         }
-        let (mut id, mut authority, mut seed) = ([0; 8], [0; 32], [0; SEED_BYTES]);
+        let (mut id, mut ca_fingerprint, mut seed) = ([0; 8], [0; 32], [0; SEED_BYTES]);
         id.copy_from_slice(&body[..8]);
-        authority.copy_from_slice(&body[9..41]);
+        ca_fingerprint.copy_from_slice(&body[9..41]);
         seed.copy_from_slice(&body[41..]);
         Ok(Self {
             id: TokenId::new(u64::from_be_bytes(id)),
             role: match body[8] {
                 1 => TokenRole::Core,
                 2 => TokenRole::Replicant,
-                _ => return Err(TokenError::Damaged),
+                _ => return Err(TokenError::Malformed),
             },
-            authority: CaFingerprint::new(authority),
+            ca_fingerprint: CaFingerprint::new(ca_fingerprint),
             seed,
         })
     }
@@ -163,48 +166,55 @@ mod tests {
     use super::*;
 
     fn token() -> JoinToken {
-        JoinToken::make(TokenRole::Core, CaFingerprint::new([7; 32])).unwrap()
+        JoinToken::generate(TokenRole::Core, CaFingerprint::new([7; 32])).unwrap()
     }
 
     #[test]
-    fn text_and_back() {
+    fn text_round_trip() {
         let token = token();
-        let again: JoinToken = token.reveal().parse().unwrap();
-        assert_eq!(again.reveal(), token.reveal());
-        assert_eq!((again.id, again.role), (token.id, TokenRole::Core));
-        assert_eq!(again.public_key(), token.public_key());
+        let parsed: JoinToken = token.reveal().parse().unwrap();
+        assert_eq!(parsed.reveal(), token.reveal());
+        assert_eq!((parsed.id, parsed.role), (token.id, TokenRole::Core));
+        assert_eq!(parsed.public_key(), token.public_key());
     }
 
     #[test]
-    fn every_typing_error_is_found() {
+    fn typos_and_truncation_are_detected() {
         let text = token().reveal();
-        for at in PREFIX.len()..text.len() {
-            let mut typed = text.clone().into_bytes();
-            typed[at] = if typed[at] == b'A' { b'B' } else { b'A' };
-            let typed = String::from_utf8(typed).unwrap();
-            assert_eq!(typed.parse::<JoinToken>().unwrap_err(), TokenError::Damaged);
-            assert!(text[..at].parse::<JoinToken>().is_err());
+        for index in PREFIX.len()..text.len() {
+            let mut mistyped = text.clone().into_bytes();
+            mistyped[index] = if mistyped[index] == b'A' { b'B' } else { b'A' };
+            let mistyped = String::from_utf8(mistyped).unwrap();
+            assert_eq!(
+                mistyped.parse::<JoinToken>().unwrap_err(),
+                TokenError::Malformed
+            );
+            assert!(text[..index].parse::<JoinToken>().is_err());
         }
         assert_eq!(
             "secret".parse::<JoinToken>().unwrap_err(),
-            TokenError::Prefix
+            TokenError::MissingPrefix
         );
     }
 
     #[test]
-    fn a_proof_holds_for_its_token_and_its_session() {
+    fn proof_is_bound_to_token_and_session() {
         let (token, other) = (token(), token());
         let session = SessionBinding([1; 32]);
         let proof = token.prove(&session).unwrap();
         let key = token.public_key().unwrap();
-        assert!(is_proof_of(&key, &session, &proof));
-        assert!(!is_proof_of(&key, &SessionBinding([2; 32]), &proof));
-        assert!(!is_proof_of(&other.public_key().unwrap(), &session, &proof));
-        assert!(!is_proof_of(&key, &session, &proof[1..]));
+        assert!(verify_token_proof(&key, &session, &proof));
+        assert!(!verify_token_proof(&key, &SessionBinding([2; 32]), &proof));
+        assert!(!verify_token_proof(
+            &other.public_key().unwrap(),
+            &session,
+            &proof
+        ));
+        assert!(!verify_token_proof(&key, &session, &proof[1..]));
     }
 
     #[test]
-    fn secrets_do_not_show() {
+    fn debug_output_redacts_the_secret() {
         assert!(format!("{:?}", token()).contains("<redacted>"));
     }
 }

@@ -1,4 +1,5 @@
-//! The words of it, and how they are sealed.
+//! The requests and responses of the admission protocol, with which a node joins a cluster, and
+//! their encoding.
 
 use bytes::Bytes;
 use quorate_model::cluster::ClusterName;
@@ -12,33 +13,34 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::connection::hello::{NoCommonProtocol, ProtocolRange};
 
-const REQUEST: Format = Format::new(*b"QARQ", 1);
-const ANSWER: Format = Format::new(*b"QADM", 1);
+const REQUEST_FORMAT: Format = Format::new(*b"QARQ", 1);
+const RESPONSE_FORMAT: Format = Format::new(*b"QADM", 1);
 
-/// What a node that is no member asks, one after the other. The first answer is closed
-/// to strangers as well: where the cores are is a map for attackers, so it is for those
-/// alone who hold a token or the cookie.
+/// The requests of a joining node, in the order in which it sends them. Both require a token or the
+/// cookie, because the cores' addresses would be useful to an attacker.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum AdmissionRequest {
-    /// Who could be asked in this core's place?
-    Cores(JoinApplication),
-    /// Let me in.
+    /// Lists the cores, so that the node can retry with another one.
+    ListCores(JoinApplication),
+    /// Requests membership.
     Admit(JoinApplication),
 }
 
+/// Identifies and authenticates a joining node.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct JoinApplication {
     pub protocols: ProtocolRange,
     pub candidate: Candidate,
-    /// Shows that the candidate has the private half of its key. Without it anybody
-    /// could ask in the place of a member.
-    pub possession: Vec<u8>,
+    /// Proves that the candidate holds its private key. Without it, a node could apply in the name
+    /// of an existing member.
+    pub key_proof: Vec<u8>,
     pub proof: Proof,
-    /// What the candidate will show to members, its own first, where its operator's
-    /// authority made it. Otherwise it gets one with the admission.
+    /// The candidate's certificate chain, leaf first, if the operator's own CA issued it. Otherwise
+    /// empty, and the cluster issues a certificate on admission.
     pub certificates: Vec<Vec<u8>>,
 }
 
+/// Proof that the sender holds a join token or the cookie, bound to the TLS session.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Proof {
     Token { id: TokenId, signature: Vec<u8> },
@@ -57,68 +59,68 @@ pub struct KnownCores {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
     pub cores: Vec<PeerHint>,
-    /// Shows, where no token pinned the authority, that this side knows the
-    /// cookie too.
-    pub cookie_tag: Option<Vec<u8>>,
+    /// Proves that the core knows the cookie too. Needed when no token pins the CA.
+    pub cookie_proof: Option<Vec<u8>>,
 }
 
-/// What a new member needs to take part.
+/// Everything that a newly admitted member needs to take part in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Admitted {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
     pub election_slot: Option<u32>,
     pub certificate: Vec<u8>,
-    /// By serial, the issuer of the certificate first.
+    /// The trusted CAs as `(serial, certificate)`. The first one issued `certificate`.
     pub authorities: Vec<(u32, Vec<u8>)>,
     pub peers: Vec<PeerHint>,
 }
 
+/// Why a core refused an admission request.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum AdmissionRefusal {
     #[error("{0}")]
     Token(TokenRefusal),
-    #[error("a proof that came with the request is wrong")]
-    WrongProof,
-    #[error("that node accepts no cookie, or another one")]
+    #[error("the request contains an invalid proof")]
+    InvalidProof,
+    #[error("that node has a different cookie, or none")]
     WrongCookie,
     #[error("{0}")]
     Rejected(Rejection),
-    #[error("the cluster cannot decide now: {detail}")]
-    Undecided { detail: String },
+    #[error("the cluster is temporarily unavailable: {detail}")]
+    Unavailable { detail: String },
     #[error("the request is malformed: {detail}")]
     Malformed { detail: String },
-    #[error("it does not accept this node's certificate: {why}")]
-    Distrusted { why: String },
+    #[error("it does not accept this node's certificate: {reason}")]
+    UntrustedCertificate { reason: String },
     #[error(transparent)]
     Protocol(#[from] NoCommonProtocol),
-    /// Said to cores alone. A replicant has nothing else to do than to wait.
-    #[error("it is in no cluster itself, and waits for one to be formed")]
-    InNoCluster,
+    /// Sent only to cores. A replicant can do nothing but wait for the cluster to form.
+    #[error("it is not in a cluster yet and is waiting for one to form")]
+    NotInCluster,
 }
 
 impl AdmissionRefusal {
-    /// Whether asking again could end differently without anybody's doing.
-    pub fn is_passing(&self) -> bool {
-        matches!(self, Self::Undecided { .. })
+    /// Whether the same request may succeed later without operator action.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Unavailable { .. })
     }
 
-    /// Whether it may come from somebody who knows nothing of the cluster that was
-    /// meant, does not understand the request, or is of another version or has other
-    /// files than the core that was asked before.
-    pub fn is_doubtful(&self) -> bool {
+    /// Whether the refusal may not reflect the intended cluster's decision. The responder may be
+    /// outside that cluster, may not understand the request, or may differ in version or
+    /// configuration from the core that was asked earlier.
+    pub fn is_inconclusive(&self) -> bool {
         matches!(
             self,
-            Self::InNoCluster
+            Self::NotInCluster
                 | Self::WrongCookie
                 | Self::Malformed { .. }
-                | Self::Distrusted { .. }
+                | Self::UntrustedCertificate { .. }
                 | Self::Protocol(_)
         )
     }
 }
 
-/// Where a core was when somebody last looked.
+/// The last known addresses of a core. They may be out of date.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PeerHint {
     pub node: NodeId,
@@ -129,33 +131,33 @@ pub struct PeerHint {
 
 impl AdmissionRequest {
     pub fn encode(&self) -> Bytes {
-        Bytes::from(frame::seal(REQUEST, self))
+        Bytes::from(frame::encode(REQUEST_FORMAT, self))
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        frame::open(REQUEST, bytes)
+        frame::decode(REQUEST_FORMAT, bytes)
     }
 
     pub fn application(&self) -> &JoinApplication {
         match self {
-            Self::Cores(application) | Self::Admit(application) => application,
+            Self::ListCores(application) | Self::Admit(application) => application,
         }
     }
 }
 
 impl AdmissionResponse {
     pub fn encode(&self) -> Bytes {
-        Bytes::from(frame::seal(ANSWER, self))
+        Bytes::from(frame::encode(RESPONSE_FORMAT, self))
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        frame::open(ANSWER, bytes)
+        frame::decode(RESPONSE_FORMAT, bytes)
     }
 }
 
 impl std::fmt::Debug for JoinApplication {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Application")
+        f.debug_struct("JoinApplication")
             .field("candidate", &self.candidate)
             .field("proof", &self.proof)
             .finish_non_exhaustive()

@@ -1,4 +1,7 @@
-//! The side of a connection that did not dial.
+//! Accepts incoming QUIC connections. Authenticated nodes become peers; nodes that ask to join are
+//! limited to the admission service.
+//!
+//! The number of concurrent handshakes is bounded, so a flood of them cannot lock out members.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,53 +14,53 @@ use crate::admission::slots::AdmissionSlots;
 use crate::config::PEER_WINDOW_BYTES;
 use crate::connection::handshake::{self, HandshakeError};
 use crate::connection::{CloseCode, close};
-use crate::endpoint::Inner;
+use crate::endpoint::TransportInner;
 use crate::rpc::service::KnownPeer;
 
-/// Of a caller that stalls, whichever time ends first: that for all of it, or that of QUIC.
-const NAMELESS: &str = "it did not say in time who it is";
+/// Logged when a dialler stalls, whether the handshake timeout or QUIC's idle timeout fires first.
+const HANDSHAKE_TIMED_OUT: &str = "the handshake timed out";
 
-/// Who is on the way in.
+/// Incoming connections that are not authenticated: handshakes in progress and join connections.
 #[derive(Debug, Default)]
 pub(crate) struct PendingPeers {
     handshakes: Arc<Handshakes>,
-    guests: Arc<AdmissionSlots>,
+    join_slots: Arc<AdmissionSlots>,
 }
 
-/// Handshakes under way, the oldest first. Whoever stalls makes room for the next:
-/// one that is meant takes milliseconds.
+/// The abort signals of the handshakes in progress, oldest first. At the limit the oldest is
+/// aborted: a genuine handshake takes only milliseconds.
 #[derive(Debug, Default)]
 struct Handshakes {
-    under_way: Mutex<VecDeque<Arc<Notify>>>,
+    in_progress: Mutex<VecDeque<Arc<Notify>>>,
 }
 
-/// One handshake among them, until it is dropped.
-struct Handshake {
-    among: Arc<Handshakes>,
-    is_to_end: Arc<Notify>,
+/// Keeps a handshake registered in `Handshakes` until dropped.
+struct HandshakeGuard {
+    handshakes: Arc<Handshakes>,
+    abort: Arc<Notify>,
 }
 
 enum Accepted {
     Peer(KnownPeer, quinn::Connection),
-    Stranger(quinn::Connection),
+    Unauthenticated(quinn::Connection),
 }
 
-pub(crate) async fn accept(inner: Arc<Inner>, endpoint: Endpoint) {
-    let limit = inner.config.limits.handshakes;
+pub(crate) async fn accept_loop(inner: Arc<TransportInner>, endpoint: Endpoint) {
+    let limit = inner.config.limits.max_handshakes;
     while let Some(incoming) = endpoint.accept().await {
-        let handshakes = &inner.callers.handshakes;
+        let handshakes = &inner.inbound.handshakes;
         if handshakes.count() >= limit / 2 && !incoming.remote_address_validated() {
-            // The sender has to show that it is where it says it is. An error
-            // means that it did already.
+            // Under load, make the sender validate its address with a QUIC Retry. An error means
+            // that it has already done so.
             let _ = incoming.retry();
             continue;
         }
-        let handshake = handshakes.begin(limit);
+        let handshake = handshakes.register(limit);
         let acceptor = Arc::clone(&inner);
         inner.tasks.spawn(async move {
             tokio::select! {
                 biased;
-                () = handshake.is_to_end.notified() => {}
+                () = handshake.abort.notified() => {}
                 () = acceptor.accept_one(incoming) => {}
             }
         });
@@ -66,84 +69,89 @@ pub(crate) async fn accept(inner: Arc<Inner>, endpoint: Endpoint) {
 
 impl Handshakes {
     fn count(&self) -> usize {
-        self.locked().len()
+        self.lock().len()
     }
 
-    fn begin(self: &Arc<Self>, limit: usize) -> Handshake {
-        let mut under_way = self.locked();
-        if under_way.len() >= limit
-            && let Some(oldest) = under_way.pop_front()
+    fn register(self: &Arc<Self>, limit: usize) -> HandshakeGuard {
+        let mut in_progress = self.lock();
+        if in_progress.len() >= limit
+            && let Some(oldest) = in_progress.pop_front()
         {
             oldest.notify_one();
         }
-        let is_to_end = Arc::<Notify>::default();
-        under_way.push_back(Arc::clone(&is_to_end));
-        Handshake {
-            among: Arc::clone(self),
-            is_to_end,
+        let abort = Arc::<Notify>::default();
+        in_progress.push_back(Arc::clone(&abort));
+        HandshakeGuard {
+            handshakes: Arc::clone(self),
+            abort,
         }
     }
 
-    fn locked(&self) -> MutexGuard<'_, VecDeque<Arc<Notify>>> {
-        self.under_way
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<Notify>>> {
+        self.in_progress
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Handshake {
+impl Drop for HandshakeGuard {
     fn drop(&mut self) {
-        let mut under_way = self.among.locked();
-        under_way.retain(|it| !Arc::ptr_eq(it, &self.is_to_end));
+        let mut in_progress = self.handshakes.lock();
+        in_progress.retain(|abort| !Arc::ptr_eq(abort, &self.abort));
     }
 }
 
-impl Inner {
+impl TransportInner {
     async fn accept_one(self: Arc<Self>, incoming: Incoming) {
         let address = incoming.remote_address();
-        let accepted = tokio::time::timeout(self.config.timing.handshake, async {
+        let accepted = tokio::time::timeout(self.config.timing.handshake_timeout, async {
             let quic = incoming.accept()?.await.map_err(|error| match error {
-                ConnectionError::TimedOut => HandshakeError::Connection(String::from(NAMELESS)),
+                ConnectionError::TimedOut => {
+                    HandshakeError::Connection(String::from(HANDSHAKE_TIMED_OUT))
+                }
                 other => other.into(),
             })?;
-            if !handshake::is_peer(&quic) {
-                return Ok(Accepted::Stranger(quic));
+            if !handshake::uses_peer_protocol(&quic) {
+                return Ok(Accepted::Unauthenticated(quic));
             }
             let hello = self.hello();
-            let peer = handshake::answer(&quic, &hello, &self.directory).await?;
-            self.check_life(&hello)?;
+            let peer = handshake::respond(&quic, &hello, &self.directory).await?;
+            self.check_incarnation_unchanged(&hello)?;
             Ok::<_, HandshakeError>(Accepted::Peer(peer, quic))
         });
         match accepted.await {
             Ok(Ok(Accepted::Peer(peer, quic))) => {
+                // The peer is authenticated: lift the limits that apply to unknown diallers.
                 quic.set_receive_window(VarInt::from_u32(PEER_WINDOW_BYTES));
                 quic.set_send_window(u64::from(PEER_WINDOW_BYTES));
-                let streams = VarInt::from_u32(self.config.limits.streams);
+                let streams = VarInt::from_u32(self.config.limits.max_streams);
                 quic.set_max_concurrent_bi_streams(streams);
                 quic.set_max_concurrent_uni_streams(streams);
-                let connection = self.serve(peer, quic);
-                self.adopt(connection);
+                let connection = self.start_serving(peer, quic);
+                self.add_connection(connection);
             }
-            Ok(Ok(Accepted::Stranger(quic))) => {
-                self.receive_visit(quic);
+            Ok(Ok(Accepted::Unauthenticated(quic))) => {
+                self.accept_join_connection(quic);
             }
-            Ok(Err(error)) => self.refusals.connection(address, &error.to_string()),
-            Err(_) => self.refusals.connection(address, NAMELESS),
+            Ok(Err(error)) => self.refusals.record_connection(address, &error.to_string()),
+            Err(_) => self
+                .refusals
+                .record_connection(address, HANDSHAKE_TIMED_OUT),
         }
     }
 
-    /// A visit takes a while; it must not count as a handshake, or a few of them
-    /// would shut the door to members.
-    fn receive_visit(&self, quic: quinn::Connection) {
-        let places = self.config.limits.visits;
-        let Some(place) = self.callers.guests.receive(quic.clone(), places) else {
-            let reason = "too many nodes ask to be let in; try again";
+    /// Serves a join connection in a task of its own. It lasts much longer than a handshake, so
+    /// counting it as one would let a few of them lock out members.
+    fn accept_join_connection(&self, quic: quinn::Connection) {
+        let capacity = self.config.limits.max_join_connections;
+        let Some(slot) = self.inbound.join_slots.try_acquire(quic.clone(), capacity) else {
+            let reason = "too many nodes are joining; try again";
             return close(&quic, CloseCode::Refused, reason);
         };
-        if let Some(serve) = self.locked_serve().clone() {
+        if let Some(handler) = self.lock_handler().clone() {
             let (refusals, tasks) = (Arc::clone(&self.refusals), self.tasks.clone());
             self.tasks
-                .spawn(connection::serve(quic, place, serve, refusals, tasks));
+                .spawn(connection::serve(quic, slot, handler, refusals, tasks));
         }
     }
 }

@@ -5,15 +5,15 @@ use std::time::Duration;
 /// A retry delay that doubles after each failure, up to a maximum.
 #[derive(Debug, Clone)]
 pub struct Backoff {
-    first: Duration,
+    initial: Duration,
     max: Duration,
     failures: u32,
 }
 
 impl Backoff {
-    pub const fn new(first: Duration, max: Duration) -> Self {
+    pub const fn new(initial: Duration, max: Duration) -> Self {
         Self {
-            first,
+            initial,
             max,
             failures: 0,
         }
@@ -26,7 +26,7 @@ impl Backoff {
 
     /// Like [`Self::next_delay`], for callers whose maximum depends on the error.
     pub(crate) fn next_delay_up_to(&mut self, max: Duration) -> Duration {
-        let delay = self.first.saturating_mul(1 << self.failures.min(16));
+        let delay = self.initial.saturating_mul(1 << self.failures.min(16));
         self.failures = self.failures.saturating_add(1);
         delay.min(max)
     }

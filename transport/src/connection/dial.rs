@@ -1,4 +1,5 @@
-//! Several addresses of one node, tried at once.
+//! Dials all addresses of one node with staggered starts and keeps the first connection that
+//! succeeds.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -12,15 +13,18 @@ use crate::config::TransportConfig;
 use crate::connection::handshake::HandshakeError;
 use crate::environment::Environment;
 
-/// A name is needed and not looked at; who answers is checked by its certificate.
+/// Placeholder for the server name that TLS requires. It is not verified: nodes are identified by
+/// the URI in their certificate.
 pub(crate) const SERVER_NAME: &str = "quorate";
 
-/// The next address is tried when the one before has been silent for so long.
-const STAGGER: Duration = Duration::from_millis(250);
+/// Delay between starting the attempts to consecutive addresses.
+const ATTEMPT_STAGGER: Duration = Duration::from_millis(250);
 
-/// The first connection that comes about; or what was tried and how each
-/// attempt ended, with the last error that somebody answered with.
-pub(crate) async fn race<T, F>(
+/// Resolves `addresses`, runs `attempt` for each result and returns the first success.
+///
+/// If all fail, returns a summary of the failures, and the last error that was not a plain
+/// connection failure, such as a refusal or a certificate error.
+pub(crate) async fn race_addresses<T, F>(
     environment: &Environment,
     config: &TransportConfig,
     addresses: &[String],
@@ -29,48 +33,51 @@ pub(crate) async fn race<T, F>(
 where
     F: Future<Output = Result<T, HandshakeError>>,
 {
-    let mut problems = Vec::new();
+    let mut failures = Vec::new();
     let mut targets = Vec::new();
-    let limit = config.timing.dial;
+    let dial_timeout = config.timing.dial_timeout;
     let resolving = addresses.iter().map(|address| {
         let resolved = environment.resolver.resolve(address);
-        async move { (address, tokio::time::timeout(limit, resolved).await) }
+        async move { (address, tokio::time::timeout(dial_timeout, resolved).await) }
     });
     for (address, resolved) in join_all(resolving).await {
         match resolved.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
-            Ok(found) if found.is_empty() => problems.push(format!("{address}: no address found")),
-            Ok(found) => targets.extend(found),
-            Err(error) => problems.push(format!("{address}: {error}")),
+            Ok(socket_addresses) if socket_addresses.is_empty() => {
+                failures.push(format!("{address}: no address found"));
+            }
+            Ok(socket_addresses) => targets.extend(socket_addresses),
+            Err(error) => failures.push(format!("{address}: {error}")),
         }
     }
     targets.dedup();
     let mut attempts: FuturesUnordered<_> = targets
         .into_iter()
         .zip(0_u32..)
-        .map(|(address, number)| {
+        .map(|(address, index)| {
             let attempt = &attempt;
             async move {
-                tokio::time::sleep(STAGGER * number).await;
-                let dialed = tokio::time::timeout(limit, attempt(address)).await;
-                let silent = || HandshakeError::Connection(String::from("it does not answer"));
-                (address, dialed.unwrap_or_else(|_| Err(silent())))
+                tokio::time::sleep(ATTEMPT_STAGGER * index).await;
+                let result = tokio::time::timeout(dial_timeout, attempt(address)).await;
+                let timeout_error =
+                    || HandshakeError::Connection(String::from("connection timed out"));
+                (address, result.unwrap_or_else(|_| Err(timeout_error())))
             }
         })
         .collect();
-    let mut answered = None;
+    let mut last_rejection = None;
     while let Some((address, result)) = attempts.next().await {
         match result {
             Ok(connection) => return Ok(connection),
             Err(error) => {
-                problems.push(format!("{address}: {error}"));
+                failures.push(format!("{address}: {error}"));
                 if !matches!(error, HandshakeError::Connection(_)) {
-                    answered = Some(error);
+                    last_rejection = Some(error);
                 }
             }
         }
     }
-    if problems.is_empty() {
-        problems.push(String::from("no address of it is known"));
+    if failures.is_empty() {
+        failures.push(String::from("no known address"));
     }
-    Err((problems.join("; "), answered))
+    Err((failures.join("; "), last_rejection))
 }

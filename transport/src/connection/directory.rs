@@ -1,4 +1,5 @@
-//! Where nodes are, and which of them are gone for good.
+//! The address book of the transport: the name, addresses and latest incarnation of each node, and
+//! the IDs of removed nodes. Handshakes are checked against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{PoisonError, RwLock};
@@ -9,39 +10,39 @@ use quorate_model::limits::MAX_ADDRESSES;
 
 use crate::connection::hello::{Hello, Refusal};
 
-/// Nodes that greeted and are no members yet.
-const MOST_GUESTS: usize = 256;
+/// Maximum number of entries for nodes that are known only from a handshake.
+const MAX_NON_MEMBERS: usize = 256;
 
-/// What is known of each node: from the replicated state, and from what nodes
-/// said of themselves in a handshake, whichever is of the later life.
+/// What is known about each node, from the replicated cluster state and from handshakes. Where the
+/// two differ, the newer incarnation wins.
 #[derive(Debug, Default)]
 pub struct PeerDirectory {
-    known: RwLock<Known>,
+    state: RwLock<DirectoryState>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    peers: BTreeMap<NodeId, Entry>,
+struct DirectoryState {
+    peers: BTreeMap<NodeId, PeerEntry>,
     removed: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct PeerEntry {
     pub name: NodeName,
     pub addresses: Vec<String>,
     pub incarnation: Incarnation,
-    /// The replicated state names it, not just a handshake.
+    /// Whether the cluster state lists the node, rather than only a handshake.
     is_member: bool,
 }
 
-impl Known {
-    /// A certificate that names no node id speaks for any: whoever holds one must
-    /// not fill the memory with ids that the cluster does not know.
-    fn forget_one_guest(&mut self) {
-        let mut guests = self.peers.iter().filter(|(_, entry)| !entry.is_member);
-        let first = guests.next().map(|(node, _)| *node);
+impl DirectoryState {
+    /// Evicts one non-member if their limit is reached. A certificate from an external CA contains
+    /// no node ID, so its holder could otherwise exhaust memory with made-up IDs.
+    fn evict_non_member_if_full(&mut self) {
+        let mut non_members = self.peers.iter().filter(|(_, entry)| !entry.is_member);
+        let first = non_members.next().map(|(node, _)| *node);
         if let Some(first) = first
-            && guests.count() + 1 >= MOST_GUESTS
+            && non_members.count() + 1 >= MAX_NON_MEMBERS
         {
             self.peers.remove(&first);
         }
@@ -49,7 +50,7 @@ impl Known {
 }
 
 impl PeerDirectory {
-    /// The replicated state, or what a node kept of it, says where a member is.
+    /// Records a member as listed in the cluster state, or in this node's stored copy of it.
     pub fn set_member(
         &self,
         node: NodeId,
@@ -57,86 +58,87 @@ impl PeerDirectory {
         addresses: Vec<String>,
         incarnation: Incarnation,
     ) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        let newer = known
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let newer = state
             .peers
             .get(&node)
-            .filter(|it| it.incarnation > incarnation);
+            .filter(|entry| entry.incarnation > incarnation);
         let entry = match newer {
-            // It said itself, later, where it is.
-            Some(entry) => Entry {
+            // Keep the addresses from the handshake of a newer incarnation.
+            Some(entry) => PeerEntry {
                 is_member: true,
                 name,
                 ..entry.clone()
             },
-            None => Entry {
+            None => PeerEntry {
                 name,
                 addresses,
                 incarnation,
                 is_member: true,
             },
         };
-        known.peers.insert(node, entry);
+        state.peers.insert(node, entry);
     }
 
-    /// The node was removed from the cluster and does not come back.
-    pub fn bury(&self, node: NodeId) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        known.peers.remove(&node);
-        known.removed.insert(node);
+    /// Records that `node` was removed from the cluster. Its handshakes are refused from now on.
+    pub fn mark_removed(&self, node: NodeId) {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        state.peers.remove(&node);
+        state.removed.insert(node);
     }
 
-    /// A member may be here as well.
+    /// Adds a possible address for `node`, if the node is known.
     pub(crate) fn add_address(&self, node: NodeId, address: String) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(entry) = known.peers.get_mut(&node)
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(entry) = state.peers.get_mut(&node)
             && !entry.addresses.contains(&address)
         {
-            tracing::info!(name = %entry.name, %address, "a member was found elsewhere");
-            // What was found before may be out of date as well.
+            tracing::info!(name = %entry.name, %address, "found a new address for a member");
+            // If the list is full, replace the last address: an earlier discovery may be stale too.
             entry.addresses.truncate(MAX_ADDRESSES - 1);
             entry.addresses.push(address);
         }
     }
 
-    pub(crate) fn node_called(&self, name: &NodeName) -> Option<NodeId> {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let mut peers = known.peers.iter();
+    pub(crate) fn find_by_name(&self, name: &NodeName) -> Option<NodeId> {
+        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = state.peers.iter();
         peers.find_map(|(node, entry)| (entry.name == *name).then_some(*node))
     }
 
-    pub fn entry(&self, node: NodeId) -> Option<Entry> {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        known.peers.get(&node).cloned()
+    pub fn entry(&self, node: NodeId) -> Option<PeerEntry> {
+        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        state.peers.get(&node).cloned()
     }
 
-    /// Takes in what a node said of itself, if it may be talked to at all.
-    pub(crate) fn admit(&self, hello: &Hello) -> Result<(), Refusal> {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+    /// Records the contents of a peer's `Hello`. Refuses removed nodes, superseded incarnations and
+    /// nodes that use a member's ID under another name.
+    pub(crate) fn register_hello(&self, hello: &Hello) -> Result<(), Refusal> {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let node = hello.node;
-        if known.removed.contains(&node) {
+        if state.removed.contains(&node) {
             return Err(Refusal::Removed { node });
         }
-        let entry = known.peers.get(&node);
+        let entry = state.peers.get(&node);
         if let Some(entry) = entry {
             if entry.incarnation > hello.incarnation {
-                return Err(Refusal::EndedLife {
+                return Err(Refusal::StaleIncarnation {
                     found: hello.incarnation,
-                    known: entry.incarnation,
+                    latest: entry.incarnation,
                 });
             }
             if entry.is_member && entry.name != hello.name {
-                return Err(Refusal::OtherIdentity {
+                return Err(Refusal::IdentityMismatch {
                     certificate: format!("node {node}, {}", entry.name),
                     claimed: hello.name.to_string(),
                 });
             }
         }
         let is_member = entry.is_some_and(|entry| entry.is_member);
-        known.forget_one_guest();
-        known.peers.insert(
+        state.evict_non_member_if_full();
+        state.peers.insert(
             node,
-            Entry {
+            PeerEntry {
                 name: hello.name.clone(),
                 addresses: hello.addresses.clone(),
                 incarnation: hello.incarnation,
@@ -180,76 +182,76 @@ mod tests {
     }
 
     #[test]
-    fn the_later_life_says_where_it_is() {
+    fn addresses_of_the_newest_incarnation_win() {
         let directory = PeerDirectory::default();
-        let set = |address: &str, incarnation| {
+        let set_member = |address: &str, incarnation| {
             let addresses = vec![address.to_owned()];
             directory.set_member(NODE, name("a@h"), addresses, Incarnation::new(incarnation));
         };
-        set("old:1", 1);
-        directory.admit(&hello(2, "moved:1")).unwrap();
-        // The log is read from its beginning.
-        set("old:1", 1);
+        set_member("old:1", 1);
+        directory.register_hello(&hello(2, "moved:1")).unwrap();
+        // Replaying the Raft log from the start repeats the old entry.
+        set_member("old:1", 1);
         assert_eq!(addresses(&directory), ["moved:1"]);
-        set("moved:2", 2);
+        set_member("moved:2", 2);
         assert_eq!(addresses(&directory), ["moved:2"]);
         assert!(matches!(
-            directory.admit(&hello(1, "old:1")),
-            Err(Refusal::EndedLife { .. })
+            directory.register_hello(&hello(1, "old:1")),
+            Err(Refusal::StaleIncarnation { .. })
         ));
     }
 
     #[test]
-    fn a_member_may_be_found_elsewhere_until_it_says_where_it_is() {
+    fn discovered_addresses_are_bounded_and_replaced_by_a_handshake() {
         let directory = PeerDirectory::default();
         directory.add_address(NODE, String::from("nobody:1"));
         assert_eq!(directory.entry(NODE), None);
         let old = vec![String::from("old:1")];
         directory.set_member(NODE, name("a@h"), old, Incarnation::new(1));
-        assert_eq!(directory.node_called(&name("a@h")), Some(NODE));
-        assert_eq!(directory.node_called(&name("b@h")), None);
+        assert_eq!(directory.find_by_name(&name("a@h")), Some(NODE));
+        assert_eq!(directory.find_by_name(&name("b@h")), None);
         for number in 0..100 {
             directory.add_address(NODE, format!("new:{number}"));
             directory.add_address(NODE, format!("new:{number}"));
         }
-        let known = addresses(&directory);
-        assert_eq!(known.len(), MAX_ADDRESSES);
-        assert_eq!(known.last().unwrap(), "new:99");
-        directory.admit(&hello(2, "moved:1")).unwrap();
+        let known_addresses = addresses(&directory);
+        assert_eq!(known_addresses.len(), MAX_ADDRESSES);
+        assert_eq!(known_addresses.last().unwrap(), "new:99");
+        directory.register_hello(&hello(2, "moved:1")).unwrap();
         assert_eq!(addresses(&directory), ["moved:1"]);
     }
 
     #[test]
-    fn a_removed_node_and_a_borrowed_id_are_refused() {
+    fn removed_node_and_reused_id_are_refused() {
         let directory = PeerDirectory::default();
         directory.set_member(NODE, name("b@h"), Vec::new(), Incarnation::new(1));
         assert!(matches!(
-            directory.admit(&hello(2, "x:1")),
-            Err(Refusal::OtherIdentity { .. })
+            directory.register_hello(&hello(2, "x:1")),
+            Err(Refusal::IdentityMismatch { .. })
         ));
-        directory.bury(NODE);
+        directory.mark_removed(NODE);
         assert_eq!(directory.entry(NODE), None);
         assert_eq!(
-            directory.admit(&hello(3, "x:1")),
+            directory.register_hello(&hello(3, "x:1")),
             Err(Refusal::Removed { node: NODE })
         );
     }
 
     #[test]
-    fn guests_are_forgotten_and_members_are_not() {
+    fn only_non_members_are_evicted() {
         let directory = PeerDirectory::default();
         directory.set_member(NODE, name("a@h"), Vec::new(), Incarnation::new(1));
         for id in 0..10_000 {
             let node = NodeId::new(1_000 + id);
-            let guest = Hello {
+            let non_member = Hello {
                 node,
                 ..hello(1, "x:1")
             };
-            directory.admit(&guest).unwrap();
+            directory.register_hello(&non_member).unwrap();
             assert!(directory.entry(node).is_some());
         }
         assert!(directory.entry(NODE).is_some());
-        let known = directory.known.read().unwrap();
-        assert_eq!(known.peers.len(), MOST_GUESTS + 1);
+        let state = directory.state.read().unwrap();
+        assert_eq!(state.peers.len(), MAX_NON_MEMBERS + 1);
     }
 }

@@ -1,4 +1,6 @@
-//! The first exchange on a connection between nodes, over real streams.
+//! The handshake that follows TLS on a connection between nodes. The two sides exchange `Hello`
+//! messages on the first stream, and each checks the other's against its certificate and the peer
+//! directory.
 
 use quinn::ConnectionError;
 use quorate_model::ids::NodeId;
@@ -11,7 +13,7 @@ use crate::pki::credentials::PEER_PROTOCOL;
 use crate::pki::identity::{IdentityError, PeerIdentity, Subject};
 use crate::rpc::service::KnownPeer;
 
-/// Why no connection to a node came about.
+/// Why a connection to a node could not be established.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HandshakeError {
     /// This node refused the other.
@@ -20,12 +22,12 @@ pub(crate) enum HandshakeError {
     /// The other node refused this one.
     #[error("it refused this node: {0}")]
     RefusedByPeer(Refusal),
-    #[error("its certificate was not made by an authority of this cluster")]
-    OtherAuthority,
-    #[error("it does not trust this node's certificate: made by another authority, or expired")]
-    NotTrusted,
+    #[error("its certificate was not issued by a CA of this cluster")]
+    UnknownCa,
+    #[error("it does not trust this node's certificate: issued by another CA, or expired")]
+    NotTrustedByPeer,
     #[error("its certificate has expired, or a clock is wrong")]
-    Expired,
+    CertificateExpired,
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error("{0}")]
@@ -33,65 +35,66 @@ pub(crate) enum HandshakeError {
 }
 
 /// TLS alerts as QUIC error codes (RFC 9001, section 4.8).
-const ALERT: u64 = 0x100;
-const BAD_CERTIFICATE: u64 = ALERT + 42;
-const CERTIFICATE_EXPIRED: u64 = ALERT + 45;
-const CERTIFICATE_UNKNOWN: u64 = ALERT + 46;
-const UNKNOWN_AUTHORITY: u64 = ALERT + 48;
-const DECRYPT_ERROR: u64 = ALERT + 51;
+const TLS_ALERT_BASE: u64 = 0x100;
+const BAD_CERTIFICATE: u64 = TLS_ALERT_BASE + 42;
+const CERTIFICATE_EXPIRED: u64 = TLS_ALERT_BASE + 45;
+const CERTIFICATE_UNKNOWN: u64 = TLS_ALERT_BASE + 46;
+const UNKNOWN_CA: u64 = TLS_ALERT_BASE + 48;
+const DECRYPT_ERROR: u64 = TLS_ALERT_BASE + 51;
 
-/// The dialer speaks first.
-pub(crate) async fn greet(
+/// Runs the dialling side of the handshake: sends this node's `Hello` and checks the response.
+pub(crate) async fn initiate(
     quic: &quinn::Connection,
     ours: &Hello,
     directory: &PeerDirectory,
 ) -> Result<KnownPeer, HandshakeError> {
-    let identity = identity(quic)?;
+    let identity = peer_identity(quic)?;
     let (mut send, mut receive) = quic.open_bi().await?;
     send.write_all(&ours.encode())
         .await
-        .map_err(|error| broken(quic, &error))?;
+        .map_err(|error| stream_error(quic, &error))?;
     let _ = send.finish();
-    let answer = receive.read_to_end(MAX_HELLO_BYTES).await;
-    let answer = answer.map_err(|error| broken(quic, &error))?;
-    let theirs = match HelloResponse::decode(&answer).map_err(HandshakeError::Refused)? {
+    let response = receive.read_to_end(MAX_HELLO_BYTES).await;
+    let response = response.map_err(|error| stream_error(quic, &error))?;
+    let theirs = match HelloResponse::decode(&response).map_err(HandshakeError::Refused)? {
         HelloResponse::Welcome(theirs) => theirs,
         HelloResponse::Refused(refusal) => return Err(HandshakeError::RefusedByPeer(refusal)),
     };
-    let checked = ours
+    let validation = ours
         .check(&theirs, &identity)
-        .and_then(|()| directory.admit(&theirs));
-    checked.map_err(HandshakeError::Refused)?;
-    Ok(known(theirs))
+        .and_then(|()| directory.register_hello(&theirs));
+    validation.map_err(HandshakeError::Refused)?;
+    Ok(peer_from_hello(theirs))
 }
 
-/// The other side dialed: hears it out and answers.
-pub(crate) async fn answer(
+/// Runs the accepting side of the handshake: checks the dialler's `Hello`, then responds with this
+/// node's own or with a refusal.
+pub(crate) async fn respond(
     quic: &quinn::Connection,
     ours: &Hello,
     directory: &PeerDirectory,
 ) -> Result<KnownPeer, HandshakeError> {
-    let identity = identity(quic)?;
+    let identity = peer_identity(quic)?;
     let (mut send, mut receive) = quic.accept_bi().await?;
     let hello = receive.read_to_end(MAX_HELLO_BYTES).await;
-    let hello = hello.map_err(|error| broken(quic, &error))?;
-    let checked = Hello::decode(&hello).and_then(|theirs| {
+    let hello = hello.map_err(|error| stream_error(quic, &error))?;
+    let validation = Hello::decode(&hello).and_then(|theirs| {
         ours.check(&theirs, &identity)?;
-        directory.admit(&theirs)?;
+        directory.register_hello(&theirs)?;
         Ok(theirs)
     });
-    let answer = match &checked {
+    let response = match &validation {
         Ok(_) => HelloResponse::Welcome(ours.clone()),
         Err(refusal) => HelloResponse::Refused(refusal.clone()),
     };
-    send.write_all(&answer.encode())
+    send.write_all(&response.encode())
         .await
-        .map_err(|error| broken(quic, &error))?;
+        .map_err(|error| stream_error(quic, &error))?;
     let _ = send.finish();
-    match checked {
-        Ok(theirs) => Ok(known(theirs)),
+    match validation {
+        Ok(theirs) => Ok(peer_from_hello(theirs)),
         Err(refusal) => {
-            // The dialer closes when it has read why.
+            // Wait until the refusal has been delivered; closing earlier would discard it.
             let _ = send.stopped().await;
             close(quic, CloseCode::Refused, "refused");
             Err(HandshakeError::Refused(refusal))
@@ -99,7 +102,7 @@ pub(crate) async fn answer(
     }
 }
 
-fn known(hello: Hello) -> KnownPeer {
+fn peer_from_hello(hello: Hello) -> KnownPeer {
     KnownPeer {
         node: hello.node,
         incarnation: hello.incarnation,
@@ -108,45 +111,53 @@ fn known(hello: Hello) -> KnownPeer {
     }
 }
 
-/// What the other side's certificate says, if it showed one.
-pub(crate) fn identity(quic: &quinn::Connection) -> Result<PeerIdentity, HandshakeError> {
-    match shown_chain(quic).first() {
-        Some(certificate) => Ok(PeerIdentity::of(certificate)?),
+/// The identity in the peer's certificate. Fails if the peer presented none.
+pub(crate) fn peer_identity(quic: &quinn::Connection) -> Result<PeerIdentity, HandshakeError> {
+    match peer_chain(quic).first() {
+        Some(certificate) => Ok(PeerIdentity::from_certificate(certificate)?),
         None => Err(HandshakeError::Connection(String::from(
-            "it showed no certificate",
+            "it presented no certificate",
         ))),
     }
 }
 
-/// The other side's certificate, and what leads to its authority.
-pub(crate) fn shown_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static>> {
-    let shown = quic.peer_identity();
-    let chain = shown.and_then(|it| it.downcast::<Vec<CertificateDer<'static>>>().ok());
+/// The certificate chain that the peer presented, leaf first.
+pub(crate) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+    let identity = quic.peer_identity();
+    let chain = identity.and_then(|boxed| boxed.downcast::<Vec<CertificateDer<'static>>>().ok());
     chain.map_or_else(Vec::new, |chain| *chain)
 }
 
-/// Whether the certificate that is shown speaks for that node, and as a core:
-/// nobody else may say how this node stands with the cluster.
+/// Whether the peer's certificate identifies it as `node` and as a core. Only a core is trusted to
+/// report that this node was removed or superseded.
 pub(crate) fn is_core(quic: &quinn::Connection, node: NodeId, directory: &PeerDirectory) -> bool {
-    identity(quic).is_ok_and(|shown| {
-        let is_it = match shown.subject {
-            Subject::Node { node: shown, .. } => shown == node,
+    peer_identity(quic).is_ok_and(|identity| {
+        let is_expected_node = match identity.subject {
+            Subject::Node {
+                node: certified_node,
+                ..
+            } => certified_node == node,
             Subject::Name(name) => directory
                 .entry(node)
                 .is_some_and(|entry| entry.name == name),
         };
-        is_it && shown.roles.is_core()
+        is_expected_node && identity.roles.is_core()
     })
 }
 
-/// Whether the dialer is a node with a certificate, or a stranger.
-pub(crate) fn is_peer(quic: &quinn::Connection) -> bool {
+/// Whether ALPN selected the protocol between members rather than the admission protocol.
+pub(crate) fn uses_peer_protocol(quic: &quinn::Connection) -> bool {
     let data = quic.handshake_data();
-    let data = data.and_then(|it| it.downcast::<quinn::crypto::rustls::HandshakeData>().ok());
+    let data = data.and_then(|boxed| {
+        boxed
+            .downcast::<quinn::crypto::rustls::HandshakeData>()
+            .ok()
+    });
     data.and_then(|data| data.protocol).as_deref() == Some(PEER_PROTOCOL)
 }
 
-fn broken(quic: &quinn::Connection, error: &dyn std::error::Error) -> HandshakeError {
+/// Converts a stream error, preferring the connection's close reason if there is one.
+fn stream_error(quic: &quinn::Connection, error: &dyn std::error::Error) -> HandshakeError {
     match quic.close_reason() {
         Some(reason) => reason.into(),
         None => HandshakeError::Connection(error.to_string()),
@@ -156,20 +167,21 @@ fn broken(quic: &quinn::Connection, error: &dyn std::error::Error) -> HandshakeE
 impl From<ConnectionError> for HandshakeError {
     fn from(error: ConnectionError) -> Self {
         match &error {
-            // This side found fault with the other's certificate.
-            ConnectionError::TransportError(ours) => match u64::from(ours.code) {
-                BAD_CERTIFICATE | CERTIFICATE_UNKNOWN | UNKNOWN_AUTHORITY | DECRYPT_ERROR => {
-                    Self::OtherAuthority
+            // This node rejected the peer's certificate.
+            ConnectionError::TransportError(local_error) => match u64::from(local_error.code) {
+                BAD_CERTIFICATE | CERTIFICATE_UNKNOWN | UNKNOWN_CA | DECRYPT_ERROR => {
+                    Self::UnknownCa
                 }
-                CERTIFICATE_EXPIRED => Self::Expired,
+                CERTIFICATE_EXPIRED => Self::CertificateExpired,
                 _ => Self::Connection(error.to_string()),
             },
-            // The other side did.
-            ConnectionError::ConnectionClosed(theirs) => match u64::from(theirs.error_code) {
-                BAD_CERTIFICATE..=UNKNOWN_AUTHORITY | DECRYPT_ERROR => Self::NotTrusted,
+            // The peer rejected this node's certificate.
+            ConnectionError::ConnectionClosed(peer_close) => match u64::from(peer_close.error_code)
+            {
+                BAD_CERTIFICATE..=UNKNOWN_CA | DECRYPT_ERROR => Self::NotTrustedByPeer,
                 _ => Self::Connection(error.to_string()),
             },
-            ConnectionError::TimedOut => Self::Connection(String::from("it does not answer")),
+            ConnectionError::TimedOut => Self::Connection(String::from("connection timed out")),
             _ => Self::Connection(error.to_string()),
         }
     }

@@ -1,4 +1,5 @@
-//! What two nodes tell each other first, and when they go no further. Pure.
+//! The `Hello` message that two nodes exchange after the TLS handshake, and the rules for refusing
+//! a peer. Performs no I/O.
 
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
@@ -9,21 +10,22 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::pki::identity::{PeerIdentity, Subject};
 
-/// The protocols that this build speaks, from and to.
+/// The protocol versions that this build supports.
 pub const PROTOCOLS: ProtocolRange = ProtocolRange { min: 1, max: 1 };
 
 pub(crate) const MAX_HELLO_BYTES: usize = 16 * 1024;
 
-const HELLO: Format = Format::new(*b"QHEL", 1);
-const ANSWER: Format = Format::new(*b"QHAN", 1);
+const HELLO_FORMAT: Format = Format::new(*b"QHEL", 1);
+const RESPONSE_FORMAT: Format = Format::new(*b"QHAN", 1);
 
+/// An inclusive range of versions of the node-to-node protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProtocolRange {
     pub min: u16,
     pub max: u16,
 }
 
-/// Two builds that have no protocol in common.
+/// Two builds have no protocol version in common.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 #[error("it speaks protocols {} to {}, this build {} to {}; upgrade the older one", theirs.min, theirs.max, ours.min, ours.max)]
 pub struct NoCommonProtocol {
@@ -32,7 +34,7 @@ pub struct NoCommonProtocol {
 }
 
 impl ProtocolRange {
-    /// Whether a build that speaks these understands one that speaks `theirs`.
+    /// Checks that the two ranges overlap.
     pub fn check(self, theirs: Self) -> Result<(), NoCommonProtocol> {
         if theirs.max < self.min || self.max < theirs.min {
             let ours = self;
@@ -42,7 +44,7 @@ impl ProtocolRange {
     }
 }
 
-/// One side's claims; the certificate has to bear them out.
+/// A node's description of itself. Its certificate must confirm the identity and roles.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Hello {
     pub protocols: ProtocolRange,
@@ -51,8 +53,9 @@ pub struct Hello {
     pub incarnation: Incarnation,
     pub name: NodeName,
     pub roles: Roles,
-    /// Where this life of the node can be reached.
+    /// The addresses at which this incarnation of the node can be reached.
     pub addresses: Vec<String>,
+    /// The software version.
     pub version: String,
 }
 
@@ -62,99 +65,104 @@ pub(crate) enum HelloResponse {
     Refused(Refusal),
 }
 
-/// Why two nodes do not talk to each other.
+/// Why one node refuses a connection with another.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     #[error(transparent)]
     Protocol(#[from] NoCommonProtocol),
-    #[error("it belongs to cluster {theirs}, not to {ours}; two clusters never mix")]
-    OtherCluster { ours: ClusterId, theirs: ClusterId },
+    #[error("it belongs to cluster {theirs}, not to {ours}; clusters cannot be merged")]
+    ClusterMismatch { ours: ClusterId, theirs: ClusterId },
     #[error("its certificate is for {certificate}, but it claims to be {claimed}")]
-    OtherIdentity {
+    IdentityMismatch {
         certificate: String,
         claimed: String,
     },
-    #[error("node {expected} was dialed and node {found} answered; its address is out of date")]
-    OtherNode { expected: NodeId, found: NodeId },
-    #[error("incarnation {found} of it has ended; incarnation {known} has been seen")]
-    EndedLife {
+    #[error("dialled node {expected} but reached node {found}; its address is out of date")]
+    UnexpectedNode { expected: NodeId, found: NodeId },
+    #[error("its incarnation {found} has been superseded by incarnation {latest}")]
+    StaleIncarnation {
         found: Incarnation,
-        known: Incarnation,
+        latest: Incarnation,
     },
     #[error(
-        "node {node} was removed from the cluster; to let it in again: `quorate node join --core NAME@HOST` on it"
+        "node {node} was removed from the cluster; to add it again, run \
+        `quorate node join --core NAME@HOST` on it"
     )]
     Removed { node: NodeId },
-    #[error("it has this node's own id")]
-    Itself,
-    #[error("its greeting is malformed: {detail}")]
+    #[error("it has the same node ID as this node")]
+    SameNodeId,
+    #[error("its handshake is malformed: {detail}")]
     Malformed { detail: String },
 }
 
 impl Refusal {
-    /// Whether trying again soon could end differently.
-    pub fn is_lasting(&self) -> bool {
-        !matches!(self, Self::OtherNode { .. } | Self::EndedLife { .. })
+    /// Whether a prompt retry would probably be refused again.
+    pub fn is_persistent(&self) -> bool {
+        !matches!(
+            self,
+            Self::UnexpectedNode { .. } | Self::StaleIncarnation { .. }
+        )
     }
 }
 
 impl Hello {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        frame::seal(HELLO, self)
+        frame::encode(HELLO_FORMAT, self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
-        let hello: Self = frame::open(HELLO, bytes).map_err(malformed)?;
-        let is_bounded = hello.addresses.len() <= MAX_ADDRESSES
+        let hello: Self = frame::decode(HELLO_FORMAT, bytes).map_err(malformed)?;
+        let is_within_limits = hello.addresses.len() <= MAX_ADDRESSES
             && hello
                 .addresses
                 .iter()
-                .all(|it| it.len() <= MAX_ADDRESS_BYTES)
+                .all(|address| address.len() <= MAX_ADDRESS_BYTES)
             && hello.version.len() <= MAX_VERSION_BYTES;
-        if is_bounded {
+        if is_within_limits {
             Ok(hello)
         } else {
-            Err(malformed("its addresses or its version are too long"))
+            Err(malformed("its address list or version string is too long"))
         }
     }
 
-    /// Whether `self` talks to `theirs`, whose certificate says `identity`.
+    /// Checks whether this node accepts the peer that sent `theirs` and whose certificate contains
+    /// `identity`.
     pub(crate) fn check(&self, theirs: &Self, identity: &PeerIdentity) -> Result<(), Refusal> {
         self.protocols.check(theirs.protocols)?;
         if theirs.cluster != self.cluster {
-            return Err(Refusal::OtherCluster {
+            return Err(Refusal::ClusterMismatch {
                 ours: self.cluster,
                 theirs: theirs.cluster,
             });
         }
-        if !theirs.is_backed_by(identity) {
-            return Err(Refusal::OtherIdentity {
+        if !theirs.matches_identity(identity) {
+            return Err(Refusal::IdentityMismatch {
                 certificate: identity.to_string(),
                 claimed: format!("{} ({}) as {}", theirs.name, theirs.node, theirs.roles),
             });
         }
         if theirs.node == self.node {
-            return Err(Refusal::Itself);
+            return Err(Refusal::SameNodeId);
         }
         Ok(())
     }
 
-    fn is_backed_by(&self, identity: &PeerIdentity) -> bool {
-        let subject = match &identity.subject {
+    fn matches_identity(&self, identity: &PeerIdentity) -> bool {
+        let subject_matches = match &identity.subject {
             Subject::Node { cluster, node } => (*cluster, *node) == (self.cluster, self.node),
             Subject::Name(name) => *name == self.name,
         };
-        subject && identity.roles == self.roles
+        subject_matches && identity.roles == self.roles
     }
 }
 
 impl HelloResponse {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        frame::seal(ANSWER, self)
+        frame::encode(RESPONSE_FORMAT, self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
-        frame::open(ANSWER, bytes).map_err(malformed)
+        frame::decode(RESPONSE_FORMAT, bytes).map_err(malformed)
     }
 }
 
@@ -195,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_talked_to() {
+    fn incompatible_or_misidentified_peers_are_refused() {
         let check = |change: fn(&mut Hello), identity: &PeerIdentity| {
             let mut theirs = hello(2);
             change(&mut theirs);
@@ -204,49 +212,52 @@ mod tests {
         assert_eq!(check(|_| (), &identity(2)), Ok(()));
         assert!(matches!(
             check(
-                |it| it.protocols = ProtocolRange { min: 2, max: 7 },
+                |peer| peer.protocols = ProtocolRange { min: 2, max: 7 },
                 &identity(2)
             ),
             Err(Refusal::Protocol(_))
         ));
         assert!(matches!(
-            check(|it| it.cluster = ClusterId::new(8), &identity(2)),
-            Err(Refusal::OtherCluster { .. })
+            check(|peer| peer.cluster = ClusterId::new(8), &identity(2)),
+            Err(Refusal::ClusterMismatch { .. })
         ));
-        for change in [(|it| it.node = NodeId::new(3)) as fn(&mut Hello), |it| {
-            it.roles = Roles::Replicant;
-        }] {
+        for change in [
+            (|peer| peer.node = NodeId::new(3)) as fn(&mut Hello),
+            |peer| {
+                peer.roles = Roles::Replicant;
+            },
+        ] {
             assert!(matches!(
                 check(change, &identity(2)),
-                Err(Refusal::OtherIdentity { .. })
+                Err(Refusal::IdentityMismatch { .. })
             ));
         }
         assert_eq!(
             hello(2).check(&hello(2), &identity(2)),
-            Err(Refusal::Itself)
+            Err(Refusal::SameNodeId)
         );
     }
 
     #[test]
-    fn a_certificate_of_the_operators_own_speaks_for_a_name() {
-        let of_name = |name: &str| PeerIdentity {
+    fn external_certificate_must_match_the_node_name() {
+        let named_identity = |name: &str| PeerIdentity {
             roles: Roles::Core,
             subject: Subject::Name(NodeName::new(name).unwrap()),
         };
-        assert_eq!(hello(1).check(&hello(2), &of_name("n2@h")), Ok(()));
-        assert!(hello(1).check(&hello(2), &of_name("n3@h")).is_err());
+        assert_eq!(hello(1).check(&hello(2), &named_identity("n2@h")), Ok(()));
+        assert!(hello(1).check(&hello(2), &named_identity("n3@h")).is_err());
     }
 
     #[test]
-    fn bytes_and_back_within_bounds() {
+    fn encoding_round_trips_and_enforces_limits() {
         let hello = hello(1);
         assert_eq!(Hello::decode(&hello.encode()), Ok(hello.clone()));
-        let chatty = Hello {
+        let oversized = Hello {
             version: "v".repeat(65),
             ..hello.clone()
         };
-        assert!(Hello::decode(&chatty.encode()).is_err());
-        let refused = HelloResponse::Refused(Refusal::Itself);
+        assert!(Hello::decode(&oversized.encode()).is_err());
+        let refused = HelloResponse::Refused(Refusal::SameNodeId);
         assert_eq!(HelloResponse::decode(&refused.encode()), Ok(refused));
         assert!(HelloResponse::decode(&hello.encode()).is_err());
     }

@@ -1,4 +1,4 @@
-//! Numbers for pauses; nothing that has to be secret.
+//! A seeded pseudo-random generator for retry jitter. Not suitable for secrets.
 
 /// SplitMix64: small, seeded, good enough to spread retries.
 #[derive(Debug, Clone)]
@@ -9,8 +9,8 @@ impl Jitter {
         Self(seed)
     }
 
-    /// Uniform in 0..1.
-    pub(crate) fn draw(&mut self) -> f64 {
+    /// Returns a uniformly distributed number in `0..1`.
+    pub(crate) fn next_f64(&mut self) -> f64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

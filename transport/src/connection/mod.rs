@@ -1,4 +1,12 @@
-//! One connection to a known node, with a lane for each service.
+//! Connections between cluster nodes. This file defines `Connection`, an authenticated QUIC
+//! connection with one shared RPC channel per service.
+//!
+//! - `accept`, `dial`: incoming and outgoing connection attempts.
+//! - `hello`, `handshake`: the identity exchange that follows the TLS handshake.
+//! - `peer_link`: all connections to one node, and redialling with `backoff` and `jitter`.
+//! - `directory`, `rediscovery`: the addresses of nodes, and finding members that have moved.
+//! - `refusal_log`: rate-limited logging of refused connections and requests.
+//! - `null_socket`: releasing the UDP port at shutdown.
 
 pub(crate) mod accept;
 pub(crate) mod backoff;
@@ -22,25 +30,25 @@ use tokio::time::Instant;
 
 use crate::config::TransportLimits;
 use crate::connection::refusal_log::RefusalLog;
-use crate::rpc::channel::{RpcChannel, SMALL_BYTES};
+use crate::rpc::channel::{MAX_SHARED_REQUEST_BYTES, RpcChannel};
 use crate::rpc::frame::{FrameError, Preface};
 use crate::rpc::link::LinkError;
 use crate::rpc::service::{KnownPeer, Service};
 use crate::stream::one_way::OneWaySender;
 use crate::tasks::TaskGroup;
 
-/// Why a connection is closed; the number is on the wire.
+/// The QUIC application error code with which a connection is closed. Part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum CloseCode {
     Stopping = 1,
     Refused = 2,
-    BrokenProtocol = 3,
+    ProtocolViolation = 3,
     NotAllowed = 4,
     Replaced = 5,
 }
 
-/// A connection as its streams know it.
+/// What a stream needs to close its connection and log a protocol violation.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionContext {
     pub(crate) quic: quinn::Connection,
@@ -50,139 +58,147 @@ pub(crate) struct ConnectionContext {
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) peer: KnownPeer,
-    line: ConnectionContext,
+    context: ConnectionContext,
     tasks: TaskGroup,
-    message_limit: usize,
-    flow_limit: usize,
-    lanes: Mutex<BTreeMap<Service, Arc<RpcChannel>>>,
-    heard: Mutex<Heard>,
+    max_message_bytes: usize,
+    max_one_way_frame_bytes: usize,
+    channels: Mutex<BTreeMap<Service, Arc<RpcChannel>>>,
+    last_activity: Mutex<Activity>,
 }
 
-/// When something last came from the other side.
+/// The number of datagrams received, and when that number was last seen to change.
 #[derive(Debug)]
-struct Heard {
+struct Activity {
     datagrams: u64,
-    at: Instant,
+    changed_at: Instant,
 }
 
 impl ConnectionContext {
-    /// The other side broke the protocol.
-    pub(crate) fn end_broken(&self, error: &FrameError) {
-        let detail = format!("it broke the protocol: {error}");
+    /// Logs the peer's protocol violation and closes the connection.
+    pub(crate) fn close_on_violation(&self, error: &FrameError) {
+        let detail = format!("protocol violation: {error}");
         self.refusals
-            .connection(self.quic.remote_address(), &detail);
-        close(&self.quic, CloseCode::BrokenProtocol, &error.to_string());
+            .record_connection(self.quic.remote_address(), &detail);
+        close(&self.quic, CloseCode::ProtocolViolation, &error.to_string());
     }
 }
 
 impl Connection {
     pub(crate) fn new(
         peer: KnownPeer,
-        line: ConnectionContext,
+        context: ConnectionContext,
         tasks: TaskGroup,
         limits: &TransportLimits,
     ) -> Self {
         Self {
             peer,
-            line,
+            context,
             tasks,
-            message_limit: limits.message_bytes,
-            flow_limit: limits.flow_bytes,
-            lanes: Mutex::default(),
-            heard: Mutex::new(Heard {
+            max_message_bytes: limits.max_message_bytes,
+            max_one_way_frame_bytes: limits.max_one_way_frame_bytes,
+            channels: Mutex::default(),
+            last_activity: Mutex::new(Activity {
                 datagrams: 0,
-                at: Instant::now(),
+                changed_at: Instant::now(),
             }),
         }
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.line.quic.close_reason().is_none()
+        self.context.quic.close_reason().is_none()
     }
 
     pub(crate) fn close(&self, code: CloseCode, reason: &str) {
-        close(&self.line.quic, code, reason);
+        close(&self.context.quic, code, reason);
     }
 
-    /// How many datagrams have come from the other side.
-    pub(crate) fn heard(&self) -> u64 {
-        self.line.quic.stats().udp_rx.datagrams
+    pub(crate) fn datagrams_received(&self) -> u64 {
+        self.context.quic.stats().udp_rx.datagrams
     }
 
-    /// Whether nothing came for `quiet` at least.
-    pub(crate) fn is_silent_for(&self, quiet: Duration) -> bool {
-        let datagrams = self.heard();
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        if heard.datagrams != datagrams {
-            heard.datagrams = datagrams;
-            heard.at = Instant::now();
+    /// Whether no datagram has arrived for at least `duration`. Activity is sampled only by this
+    /// method, so the silence may be underestimated.
+    pub(crate) fn is_silent_for(&self, duration: Duration) -> bool {
+        let datagrams = self.datagrams_received();
+        let mut last_activity = self
+            .last_activity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if last_activity.datagrams != datagrams {
+            last_activity.datagrams = datagrams;
+            last_activity.changed_at = Instant::now();
         }
-        heard.at.elapsed() >= quiet
+        last_activity.changed_at.elapsed() >= duration
     }
 
-    /// An error is a detail for people: the connection or the stream is gone.
+    /// Sends a request and waits for its response. Fails with a human-readable reason if the
+    /// connection or stream closes.
     pub(crate) async fn call(&self, service: Service, request: Bytes) -> Result<Bytes, String> {
-        let answer = if request.len() <= SMALL_BYTES {
-            let lane = self
-                .lane(service)
+        let response = if request.len() <= MAX_SHARED_REQUEST_BYTES {
+            let channel = self
+                .shared_channel(service)
                 .await
                 .map_err(|error| error.to_string())?;
-            lane.call(request).await
+            channel.call(request).await
         } else {
-            // Dropped with the call, which ends the stream.
-            let lane = self
-                .open(service)
+            // A large request gets its own channel. Dropping it with the call ends the stream.
+            let channel = self
+                .open_channel(service)
                 .await
                 .map_err(|error| error.to_string())?;
-            lane.call(request).await
+            channel.call(request).await
         };
-        answer.map_err(|_| match self.line.quic.close_reason() {
+        response.map_err(|_| match self.context.quic.close_reason() {
             Some(reason) => reason.to_string(),
-            None => String::from("the other side closed the stream"),
+            None => String::from("the peer closed the stream"),
         })
     }
 
-    async fn lane(&self, service: Service) -> Result<Arc<RpcChannel>, quinn::ConnectionError> {
-        if let Some(lane) = self.kept(service) {
-            return Ok(lane);
+    /// Returns the channel that small requests to `service` share, opening it if necessary.
+    async fn shared_channel(
+        &self,
+        service: Service,
+    ) -> Result<Arc<RpcChannel>, quinn::ConnectionError> {
+        if let Some(channel) = self.cached_channel(service) {
+            return Ok(channel);
         }
-        let opened = Arc::new(self.open(service).await?);
-        // Another caller may have been faster; its lane serves both.
-        if let Some(lane) = self.kept(service) {
-            return Ok(lane);
+        let new_channel = Arc::new(self.open_channel(service).await?);
+        // A concurrent caller may have opened a channel meanwhile; use that one.
+        if let Some(channel) = self.cached_channel(service) {
+            return Ok(channel);
         }
-        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
-        lanes.insert(service, Arc::clone(&opened));
-        Ok(opened)
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        channels.insert(service, Arc::clone(&new_channel));
+        Ok(new_channel)
     }
 
-    fn kept(&self, service: Service) -> Option<Arc<RpcChannel>> {
-        let lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
-        lanes
+    fn cached_channel(&self, service: Service) -> Option<Arc<RpcChannel>> {
+        let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        channels
             .get(&service)
-            .filter(|lane| !lane.is_closed())
+            .filter(|channel| !channel.is_closed())
             .cloned()
     }
 
-    pub(crate) async fn open_flow(&self, service: Service) -> Result<OneWaySender, LinkError> {
+    pub(crate) async fn open_one_way(&self, service: Service) -> Result<OneWaySender, LinkError> {
         let preface = Preface { service };
         OneWaySender::open(
             self.peer.node,
-            self.line.quic.clone(),
+            self.context.quic.clone(),
             preface,
-            self.flow_limit,
+            self.max_one_way_frame_bytes,
         )
         .await
     }
 
-    async fn open(&self, service: Service) -> Result<RpcChannel, quinn::ConnectionError> {
-        let stream = self.line.quic.open_bi().await?;
+    async fn open_channel(&self, service: Service) -> Result<RpcChannel, quinn::ConnectionError> {
+        let stream = self.context.quic.open_bi().await?;
         Ok(RpcChannel::open(
             &self.tasks,
-            &self.line,
+            &self.context,
             Preface { service },
             stream,
-            self.message_limit,
+            self.max_message_bytes,
         ))
     }
 }

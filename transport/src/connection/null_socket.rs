@@ -1,4 +1,5 @@
-//! A socket that leads nowhere, for an endpoint that has to let go of its port.
+//! A UDP socket that discards everything, used to make a QUIC endpoint release its port at
+//! shutdown.
 
 use std::io::{self, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,19 +10,21 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Endpoint, UdpPoller};
 
-/// QUIC keeps a socket for some round trips after the last connection has been closed, and a
-/// pause of the process, or a cut, counts as one. The next life of the node needs the port.
+/// Makes `endpoint` drop its real socket now, so that a restarted node can bind the port.
+///
+/// QUIC otherwise keeps the socket for several round-trip times after the last connection closes,
+/// and a process pause or a partition can greatly inflate the round-trip estimate.
 pub(crate) fn release_port(endpoint: &Endpoint) {
-    // The one before the last is kept for what still comes to it, so that takes two.
+    // Rebind twice, because quinn keeps the previous socket to receive late packets.
     for _ in 0..2 {
-        let _ = endpoint.rebind_abstract(Arc::new(Nowhere));
+        let _ = endpoint.rebind_abstract(Arc::new(NullSocket));
     }
 }
 
 #[derive(Debug)]
-struct Nowhere;
+struct NullSocket;
 
-impl AsyncUdpSocket for Nowhere {
+impl AsyncUdpSocket for NullSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(Self)
     }
@@ -44,7 +47,7 @@ impl AsyncUdpSocket for Nowhere {
     }
 }
 
-impl UdpPoller for Nowhere {
+impl UdpPoller for NullSocket {
     fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

@@ -1,8 +1,8 @@
-//! The way to one node: its connections, and the dialing for a new one.
+//! The link to one remote node: its open connections, and the task that dials a new one with
+//! backoff.
 //!
-//! Either side may dial, and either side's connection carries calls both ways,
-//! so a node that came back at another address is reachable as soon as it has
-//! dialed anybody.
+//! Either side may dial, and every connection carries calls in both directions. A node that
+//! restarts at a new address is therefore reachable by each peer that it has dialled.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -15,46 +15,47 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::connection::backoff::Backoff;
-use crate::connection::refusal_log::PERSISTS;
+use crate::connection::refusal_log::REFUSAL_WARN_DELAY;
 use crate::connection::{CloseCode, Connection};
-use crate::endpoint::Inner;
+use crate::endpoint::TransportInner;
 use crate::rpc::link::LinkError;
 use crate::rpc::service::Service;
 use crate::stream::one_way::OneWaySender;
 
-/// Dialing goes on for so long after the last call.
-const WANTED: Duration = Duration::from_secs(10);
-/// Both sides may have dialed, and one of them again after a cut.
-const KEPT_CONNECTIONS: usize = 3;
-/// Of different reasons, between two connections.
-const WARNINGS: usize = 8;
+/// How long dialling continues after a call last needed a connection.
+const KEEP_DIALING_FOR: Duration = Duration::from_secs(10);
+/// Both sides may have dialled at once, and one of them again after a partition.
+const MAX_CONNECTIONS: usize = 3;
+/// Maximum number of distinct failure reasons to warn about until the next successful connection.
+const MAX_WARNINGS: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct PeerLink {
     node: NodeId,
     state: Mutex<State>,
-    /// Counts what happened, so that those who wait look again.
+    /// Incremented to wake the tasks that wait for `state` to change.
     changed: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The newest last.
+    /// Oldest first.
     connections: Vec<Arc<Connection>>,
     is_dialing: bool,
     backoff: Backoff,
-    wanted_until: Option<Instant>,
-    failure: Option<Failure>,
-    /// Since when it has refused, whatever its reasons.
+    dial_until: Option<Instant>,
+    last_failure: Option<DialFailure>,
+    /// Start of the current run of persistent failures, whatever their reasons.
     refusing_since: Option<Instant>,
-    warned_of: BTreeSet<String>,
+    warned_reasons: BTreeSet<String>,
 }
 
-/// How the last attempt ended.
+/// Why a connection attempt failed.
 #[derive(Debug, Clone)]
-pub(crate) struct Failure {
+pub(crate) struct DialFailure {
     pub(crate) detail: String,
-    pub(crate) is_lasting: bool,
+    /// Whether a prompt retry would probably fail in the same way.
+    pub(crate) is_persistent: bool,
 }
 
 impl PeerLink {
@@ -66,9 +67,11 @@ impl PeerLink {
         }
     }
 
+    /// Sends a request on the newest connection. If that goes silent, dials a replacement and fails
+    /// the call once the replacement is open.
     pub(crate) async fn call(
         self: &Arc<Self>,
-        transport: &Arc<Inner>,
+        transport: &Arc<TransportInner>,
         service: Service,
         request: Bytes,
         timeout: Duration,
@@ -78,86 +81,89 @@ impl PeerLink {
         let connection = self.connect_until(deadline, transport).await?;
         let timing = &transport.config.timing;
         let mut call = pin!(connection.call(service, request));
-        let heard = connection.heard();
+        let datagrams_before = connection.datagrams_received();
         loop {
-            let look = deadline.min(Instant::now() + timing.suspect);
-            match timeout_at(look, &mut call).await {
-                Ok(Ok(answer)) => return Ok(answer),
+            let next_check = deadline.min(Instant::now() + timing.redial_after_silence);
+            match timeout_at(next_check, &mut call).await {
+                Ok(Ok(response)) => return Ok(response),
                 Ok(Err(detail)) => return Err(LinkError::Unreachable { to, detail }),
-                Err(_) if look == deadline => break,
+                Err(_) if next_check == deadline => break,
                 Err(_) => {}
             }
-            // Whoever gets a request says so at once, and after that only that it is there.
-            let is_silent = connection.heard() == heard
-                || connection.is_silent_for(timing.keep_alive + timing.suspect);
+            // A live peer acknowledges the request's packets promptly. After that it may send only
+            // keep-alives.
+            let is_silent = connection.datagrams_received() == datagrams_before
+                || connection
+                    .is_silent_for(timing.keep_alive_interval + timing.redial_after_silence);
             if is_silent {
-                if self.has_newer(&connection) {
-                    return Err(self.unreachable("it fell silent, and was connected anew"));
+                if self.has_newer_connection(&connection) {
+                    return Err(self.unreachable("the connection went silent and was replaced"));
                 }
-                self.want(transport, true);
+                self.ensure_dialing(transport, true);
             }
         }
-        if connection.is_silent_for(timing.suspect) {
-            self.want(transport, true);
+        if connection.is_silent_for(timing.redial_after_silence) {
+            self.ensure_dialing(transport, true);
         }
         Err(self.timed_out(timeout))
     }
 
-    fn has_newer(&self, connection: &Arc<Connection>) -> bool {
-        self.open()
+    fn has_newer_connection(&self, connection: &Arc<Connection>) -> bool {
+        self.newest_connection()
             .is_some_and(|newest| !Arc::ptr_eq(&newest, connection))
     }
 
-    pub(crate) async fn open_flow(
+    pub(crate) async fn open_one_way(
         self: &Arc<Self>,
-        transport: &Arc<Inner>,
+        transport: &Arc<TransportInner>,
         service: Service,
         timeout: Duration,
     ) -> Result<OneWaySender, LinkError> {
         let deadline = Instant::now() + timeout;
         let connection = self.connect_until(deadline, transport).await?;
-        let opening = timeout_at(deadline, connection.open_flow(service));
+        let opening = timeout_at(deadline, connection.open_one_way(service));
         opening.await.map_err(|_| self.timed_out(timeout))?
     }
 
     async fn connect_until(
         self: &Arc<Self>,
         deadline: Instant,
-        transport: &Arc<Inner>,
+        transport: &Arc<TransportInner>,
     ) -> Result<Arc<Connection>, LinkError> {
         match timeout_at(deadline, self.connect(transport)).await {
-            Ok(connected) => connected,
-            // Not a timeout: nothing was asked, and who asks must not spin.
-            Err(_) => Err(self.unreachable("still dialing")),
+            Ok(result) => result,
+            // Not `Timeout`, because no request was sent. Callers must back off rather than retry
+            // at once.
+            Err(_) => Err(self.unreachable("still connecting")),
         }
     }
 
-    /// The newest open connection, or the next one that comes about.
+    /// Returns the newest open connection, or waits for the result of the next dial.
     async fn connect(
         self: &Arc<Self>,
-        transport: &Arc<Inner>,
+        transport: &Arc<TransportInner>,
     ) -> Result<Arc<Connection>, LinkError> {
         let mut changed = self.changed.subscribe();
-        if let Some(connection) = self.open() {
+        if let Some(connection) = self.newest_connection() {
             return Ok(connection);
         }
-        // Whoever asks while the dialer pauses learns why, at once.
-        if let Some(failure) = self.want(transport, false) {
+        // If the dial task's last attempt failed, report that failure without waiting.
+        if let Some(failure) = self.ensure_dialing(transport, false) {
             return Err(self.unreachable(&failure.detail));
         }
         loop {
             changed.borrow_and_update();
-            if let Some(connection) = self.open() {
+            if let Some(connection) = self.newest_connection() {
                 return Ok(connection);
             }
-            let failed = {
+            let last_failure = {
                 let state = self.lock();
                 state
-                    .failure
+                    .last_failure
                     .clone()
                     .filter(|_| state.connections.is_empty())
             };
-            if let Some(failure) = failed {
+            if let Some(failure) = last_failure {
                 return Err(self.unreachable(&failure.detail));
             }
             if changed.changed().await.is_err() {
@@ -166,69 +172,72 @@ impl PeerLink {
         }
     }
 
-    fn open(&self) -> Option<Arc<Connection>> {
+    /// Discards closed connections and returns the newest remaining one.
+    fn newest_connection(&self) -> Option<Arc<Connection>> {
         let mut state = self.lock();
         state.connections.retain(|connection| connection.is_open());
         state.connections.last().cloned()
     }
 
-    /// Has the dialer run. The failure is there while it pauses.
-    fn want(self: &Arc<Self>, transport: &Arc<Inner>, anew: bool) -> Option<Failure> {
+    /// Starts the dial task or extends its lifetime. Returns the last failure if the task was
+    /// already running. With `force`, a new task dials even if a connection is open.
+    fn ensure_dialing(
+        self: &Arc<Self>,
+        transport: &Arc<TransportInner>,
+        force: bool,
+    ) -> Option<DialFailure> {
         let mut state = self.lock();
-        state.wanted_until = Some(Instant::now() + WANTED);
+        state.dial_until = Some(Instant::now() + KEEP_DIALING_FOR);
         if state.is_dialing {
-            return state.failure.clone();
+            return state.last_failure.clone();
         }
         state.is_dialing = true;
-        state.failure = None;
+        state.last_failure = None;
         state.refusing_since = None;
         let (link, inner) = (Arc::clone(self), Arc::clone(transport));
         transport
             .tasks
-            .spawn(async move { link.dial(&inner, anew).await });
+            .spawn(async move { link.dial_loop(&inner, force).await });
         None
     }
 
-    /// Dials until there is a connection, or nobody has wanted one for a while.
-    async fn dial(&self, transport: &Arc<Inner>, mut anew: bool) {
+    /// Dials until a connection is open or none has been needed for `KEEP_DIALING_FOR`.
+    async fn dial_loop(&self, transport: &Arc<TransportInner>, mut force: bool) {
         loop {
-            if !anew && self.open().is_some() {
+            if !force && self.newest_connection().is_some() {
                 break;
             }
             let failure = match transport.dial(self.node).await {
                 Ok(connection) => {
-                    transport.adopt(connection);
+                    transport.add_connection(connection);
                     break;
                 }
                 Err(failure) => failure,
             };
-            anew = false;
-            if self.open().is_some() {
+            force = false;
+            if self.newest_connection().is_some() {
                 break;
             }
             let timing = &transport.config.timing;
-            let cap = if failure.is_lasting {
-                timing.refused_backoff
+            let max_delay = if failure.is_persistent {
+                timing.max_refused_backoff
             } else {
-                timing.backoff
+                timing.max_backoff
             };
-            let pause = {
+            let delay = {
                 let mut state = self.lock();
-                self.note(&mut state, &failure);
-                // Jitter keeps nodes that failed together from redialing together.
-                let jitter = 0.5 + transport.draw() / 2.0;
-                state.backoff.next_delay_up_to(cap).mul_f64(jitter)
+                self.record_failure(&mut state, &failure);
+                // Jitter keeps nodes that failed together from redialling together.
+                let jitter = 0.5 + transport.next_jitter() / 2.0;
+                state.backoff.next_delay_up_to(max_delay).mul_f64(jitter)
             };
-            self.tell();
+            self.notify_changed();
             let mut changed = self.changed.subscribe();
             changed.mark_unchanged();
-            // A connection that the other side made ends the pause.
-            let _ = tokio::time::timeout(pause, changed.changed()).await;
+            // An incoming connection or `dial_now` ends the delay early.
+            let _ = tokio::time::timeout(delay, changed.changed()).await;
             let mut state = self.lock();
-            if state
-                .wanted_until
-                .is_none_or(|until| until < Instant::now())
-            {
+            if state.dial_until.is_none_or(|until| until < Instant::now()) {
                 state.is_dialing = false;
                 return;
             }
@@ -236,57 +245,61 @@ impl PeerLink {
         self.lock().is_dialing = false;
     }
 
-    /// A peer that is away is away. One that refuses is worth a warning once it
-    /// has done so for a while: who is on the way into the cluster refuses, too.
-    fn note(&self, state: &mut State, failure: &Failure) {
+    /// Stores and logs a failure. An unreachable peer is logged at debug level. A refusal is a
+    /// warning only if it persists, because a node that is still joining also refuses.
+    fn record_failure(&self, state: &mut State, failure: &DialFailure) {
         let now = Instant::now();
-        let since = state.refusing_since.filter(|_| failure.is_lasting);
-        let persists = now.duration_since(since.unwrap_or(now)) >= PERSISTS;
-        let is_news =
-            state.warned_of.len() < WARNINGS && !state.warned_of.contains(&failure.detail);
-        if failure.is_lasting && persists && is_news {
-            tracing::warn!(node = %self.node, detail = failure.detail, "no connection to a peer");
-            state.warned_of.insert(failure.detail.clone());
+        let since = state.refusing_since.filter(|_| failure.is_persistent);
+        let persists = now.duration_since(since.unwrap_or(now)) >= REFUSAL_WARN_DELAY;
+        let is_new_reason = state.warned_reasons.len() < MAX_WARNINGS
+            && !state.warned_reasons.contains(&failure.detail);
+        if failure.is_persistent && persists && is_new_reason {
+            tracing::warn!(node = %self.node, detail = failure.detail, "cannot connect to peer");
+            state.warned_reasons.insert(failure.detail.clone());
         } else {
-            tracing::debug!(node = %self.node, detail = failure.detail, "no connection to a peer");
+            tracing::debug!(node = %self.node, detail = failure.detail, "cannot connect to peer");
         }
-        state.refusing_since = failure.is_lasting.then_some(since.unwrap_or(now));
-        state.failure = Some(failure.clone());
+        state.refusing_since = failure.is_persistent.then_some(since.unwrap_or(now));
+        state.last_failure = Some(failure.clone());
     }
 
-    /// Takes in a connection, whoever made it.
-    pub(crate) fn adopt(&self, connection: Arc<Connection>) {
+    /// Adds a connection dialled by either side, and closes those to older incarnations of the
+    /// node.
+    pub(crate) fn add_connection(&self, connection: Arc<Connection>) {
         {
             let mut state = self.lock();
             state.backoff.reset();
-            state.failure = None;
+            state.last_failure = None;
             state.refusing_since = None;
-            state.warned_of.clear();
-            let life = connection.peer.incarnation;
+            state.warned_reasons.clear();
+            let incarnation = connection.peer.incarnation;
             for older in state
                 .connections
                 .iter()
-                .filter(|it| it.peer.incarnation < life)
+                .filter(|existing| existing.peer.incarnation < incarnation)
             {
-                older.close(CloseCode::Replaced, "a later life of the node has begun");
+                older.close(
+                    CloseCode::Replaced,
+                    "superseded by a newer incarnation of the node",
+                );
             }
             state.connections.retain(|connection| connection.is_open());
             state.connections.push(connection);
-            if state.connections.len() > KEPT_CONNECTIONS {
+            if state.connections.len() > MAX_CONNECTIONS {
                 let oldest = state.connections.remove(0);
-                oldest.close(CloseCode::Replaced, "newer connections serve");
+                oldest.close(CloseCode::Replaced, "replaced by newer connections");
             }
         }
-        self.tell();
+        self.notify_changed();
     }
 
-    /// Ends the pause between two attempts.
+    /// Resets the backoff and wakes the dial task, if it is waiting to retry.
     pub(crate) fn dial_now(&self) {
         self.lock().backoff.reset();
-        self.tell();
+        self.notify_changed();
     }
 
-    /// Ends what there is, for a node that was removed.
+    /// Closes all connections to the node.
     pub(crate) fn close(&self, code: CloseCode, reason: &str) {
         let connections = std::mem::take(&mut self.lock().connections);
         for connection in connections {
@@ -294,17 +307,20 @@ impl PeerLink {
         }
     }
 
-    pub(crate) fn standing_refusal(&self) -> Option<String> {
+    pub(crate) fn persistent_refusal(&self) -> Option<String> {
         let state = self.lock();
-        let failure = state.failure.as_ref().filter(|failure| failure.is_lasting);
+        let failure = state
+            .last_failure
+            .as_ref()
+            .filter(|failure| failure.is_persistent);
         failure.map(|failure| failure.detail.clone())
     }
 
     pub(crate) fn is_connected(&self) -> bool {
-        self.open().is_some()
+        self.newest_connection().is_some()
     }
 
-    fn tell(&self) {
+    fn notify_changed(&self) {
         self.changed
             .send_modify(|count| *count = count.wrapping_add(1));
     }

@@ -1,5 +1,5 @@
-//! Members that are no longer where they were: all of a cluster's may have moved while none of them
-//! could tell the others.
+//! Finds members whose addresses have changed. If all nodes of a cluster move at the same time,
+//! none of them can tell the others its new address.
 
 use std::io;
 use std::sync::Arc;
@@ -15,37 +15,46 @@ use crate::environment::Environment;
 use crate::pki::identity::Subject;
 use crate::pki::verifier::Trust;
 
-const ASKED_AT_ONCE: usize = 32;
+const MAX_CONCURRENT_PROBES: usize = 32;
 
-/// Looks who is at these places, and notes where members of `cluster` are. What it goes by are
-/// certificates that nobody has checked: a connection is made only to who can show a true one.
+/// Connects to each of `candidates` and adds the addresses of members of `cluster` to `directory`.
+///
+/// The certificates read here are not verified. That is safe because the addresses are only hints:
+/// a later peer connection verifies the certificate.
 pub async fn find_members(
     environment: &Environment,
     config: &TransportConfig,
-    socket: impl Fn() -> io::Result<Arc<dyn AsyncUdpSocket>> + Sync,
-    places: Vec<String>,
+    new_socket: impl Fn() -> io::Result<Arc<dyn AsyncUdpSocket>> + Sync,
+    candidates: Vec<String>,
     cluster: ClusterId,
     directory: &PeerDirectory,
 ) {
-    let visits = places.into_iter().map(|place| {
-        let socket = socket();
+    let probes = candidates.into_iter().map(|address| {
+        let socket = new_socket();
         async move {
-            let addresses = [place.clone()];
-            let trust = Trust::ProofLater;
-            let visit = JoinConnection::begin(environment, config, socket.ok()?, &addresses, trust);
-            let host = visit.await.ok()?.host().clone();
-            Some((place, host.subject))
+            let addresses = [address.clone()];
+            let trust = Trust::AnyCa;
+            let connecting =
+                JoinConnection::connect(environment, config, socket.ok()?, &addresses, trust);
+            let identity = connecting.await.ok()?.server_identity().clone();
+            Some((address, identity.subject))
         }
     });
-    let mut found = stream::iter(visits).buffered(ASKED_AT_ONCE);
-    while let Some(visited) = found.next().await {
-        match visited {
-            Some((place, Subject::Node { cluster: of, node })) if of == cluster => {
-                directory.add_address(node, place);
+    let mut results = stream::iter(probes).buffered(MAX_CONCURRENT_PROBES);
+    while let Some(result) = results.next().await {
+        match result {
+            Some((
+                address,
+                Subject::Node {
+                    cluster: peer_cluster,
+                    node,
+                },
+            )) if peer_cluster == cluster => {
+                directory.add_address(node, address);
             }
-            Some((place, Subject::Name(name))) => {
-                if let Some(node) = directory.node_called(&name) {
-                    directory.add_address(node, place);
+            Some((address, Subject::Name(name))) => {
+                if let Some(node) = directory.find_by_name(&name) {
+                    directory.add_address(node, address);
                 }
             }
             _ => {}

@@ -1,4 +1,5 @@
-//! What is worth a line in the log: whoever may connect must not be able to fill it.
+//! Rate-limited logging of refused connections and requests, so that a remote host cannot flood the
+//! log.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,16 +9,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What passes by itself, as when a node is on its way into the cluster, is no
-/// reason to worry anybody.
-pub(crate) const PERSISTS: Duration = Duration::from_secs(3);
-const SAID_FOR: Duration = Duration::from_secs(600);
-const MOST_REMEMBERED: usize = 256;
-const MOST_LINES: u32 = 20;
-const LINES_PER: Duration = Duration::from_secs(60);
+/// A refusal becomes a warning only if it recurs after this long. Brief refusals are normal, for
+/// example while a node is joining.
+pub(crate) const REFUSAL_WARN_DELAY: Duration = Duration::from_secs(3);
+/// After this long, a repeated refusal is logged as if it were new.
+const DEDUP_WINDOW: Duration = Duration::from_secs(600);
+const MAX_TRACKED_REFUSALS: usize = 256;
+const MAX_LINES_PER_WINDOW: u32 = 20;
+const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(60);
 
-/// Connections and requests of other nodes that were refused. Who tries is worth a line once
-/// per reason, a warning if it goes on, and all of them together only so many a minute.
+/// Counts and logs refusals. Each combination of source and reason is logged once at info level,
+/// and once more as a warning if it persists. The total number of lines per minute is limited.
 #[derive(Debug, Default)]
 pub struct RefusalLog {
     count: AtomicU64,
@@ -26,115 +28,117 @@ pub struct RefusalLog {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Who, and why.
-    seen: BTreeMap<(String, String), Seen>,
-    minute: Option<Instant>,
-    lines: u32,
-    unsaid: u64,
+    /// Recently logged refusals, keyed by source and reason.
+    logged: BTreeMap<(String, String), LoggedRefusal>,
+    window_start: Option<Instant>,
+    lines_in_window: u32,
+    /// Lines dropped by the rate limit since the last one that was logged.
+    suppressed: u64,
 }
 
 #[derive(Debug)]
-struct Seen {
-    first: Instant,
-    is_warned: bool,
+struct LoggedRefusal {
+    first_logged: Instant,
+    has_warned: bool,
 }
 
-/// How loudly something is to be said.
+/// The level at which a refusal is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Tone {
-    Silent,
+enum LogLevel {
+    Debug,
     Info,
     Warning,
 }
 
 impl RefusalLog {
-    /// How many there were.
+    /// The total number of refusals, including those that were not logged.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Of a node that has a connection.
-    pub fn request(&self, node: &str, detail: &str) {
-        self.refused("a request", node, detail);
+    /// Records a refused request from a connected node.
+    pub fn record_request(&self, node: &str, detail: &str) {
+        self.record("request", node, detail);
     }
 
-    pub(crate) fn connection(&self, address: SocketAddr, detail: &str) {
-        self.refused("a connection", &address.ip().to_string(), detail);
+    pub(crate) fn record_connection(&self, address: SocketAddr, detail: &str) {
+        self.record("connection", &address.ip().to_string(), detail);
     }
 
-    fn refused(&self, what: &str, from: &str, detail: &str) {
+    fn record(&self, kind: &str, from: &str, detail: &str) {
         self.count.fetch_add(1, Ordering::Relaxed);
-        let (tone, unsaid) = self.note(from, detail);
-        match tone {
-            Tone::Silent => tracing::debug!(from, detail, "{what} was refused"),
-            Tone::Info => tracing::info!(from, detail, unsaid, "{what} was refused"),
-            Tone::Warning => {
-                tracing::warn!(from, detail, unsaid, "{what} is refused again and again");
+        let (level, suppressed) = self.throttle(from, detail);
+        match level {
+            LogLevel::Debug => tracing::debug!(from, detail, "{kind} refused"),
+            LogLevel::Info => tracing::info!(from, detail, suppressed, "{kind} refused"),
+            LogLevel::Warning => {
+                tracing::warn!(from, detail, suppressed, "{kind} refused repeatedly");
             }
         }
     }
 
-    /// With it, how many lines were left out since the last one.
-    fn note(&self, from: &str, detail: &str) -> (Tone, u64) {
+    /// Applies deduplication and the rate limit. Returns the level at which to log, and the number
+    /// of suppressed lines to report with it.
+    fn throttle(&self, from: &str, detail: &str) -> (LogLevel, u64) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let remark = (from.to_owned(), detail.to_owned());
-        match state.judge(&remark, now) {
-            Tone::Silent => (Tone::Silent, 0),
-            _ if !state.has_line(now) => {
-                state.unsaid += 1;
-                (Tone::Silent, 0)
+        let key = (from.to_owned(), detail.to_owned());
+        match state.level_for(&key, now) {
+            LogLevel::Debug => (LogLevel::Debug, 0),
+            _ if !state.try_acquire_line(now) => {
+                state.suppressed += 1;
+                (LogLevel::Debug, 0)
             }
-            tone => {
-                state.say(remark, tone, now);
-                (tone, std::mem::take(&mut state.unsaid))
+            level => {
+                state.mark_logged(key, level, now);
+                (level, std::mem::take(&mut state.suppressed))
             }
         }
     }
 }
 
 impl State {
-    fn judge(&self, remark: &(String, String), now: Instant) -> Tone {
-        match self.seen.get(remark) {
-            Some(seen) if now.duration_since(seen.first) < SAID_FOR => {
-                let persists = now.duration_since(seen.first) >= PERSISTS;
-                if persists && !seen.is_warned {
-                    Tone::Warning
+    fn level_for(&self, key: &(String, String), now: Instant) -> LogLevel {
+        match self.logged.get(key) {
+            Some(entry) if now.duration_since(entry.first_logged) < DEDUP_WINDOW => {
+                let persists = now.duration_since(entry.first_logged) >= REFUSAL_WARN_DELAY;
+                if persists && !entry.has_warned {
+                    LogLevel::Warning
                 } else {
-                    Tone::Silent
+                    LogLevel::Debug
                 }
             }
-            _ => Tone::Info,
+            _ => LogLevel::Info,
         }
     }
 
-    fn say(&mut self, remark: (String, String), tone: Tone, now: Instant) {
-        if tone == Tone::Warning
-            && let Some(seen) = self.seen.get_mut(&remark)
+    fn mark_logged(&mut self, key: (String, String), level: LogLevel, now: Instant) {
+        if level == LogLevel::Warning
+            && let Some(entry) = self.logged.get_mut(&key)
         {
-            seen.is_warned = true;
+            entry.has_warned = true;
             return;
         }
-        if self.seen.len() >= MOST_REMEMBERED {
-            self.seen.clear();
+        if self.logged.len() >= MAX_TRACKED_REFUSALS {
+            self.logged.clear();
         }
-        let seen = Seen {
-            first: now,
-            is_warned: false,
+        let entry = LoggedRefusal {
+            first_logged: now,
+            has_warned: false,
         };
-        self.seen.insert(remark, seen);
+        self.logged.insert(key, entry);
     }
 
-    fn has_line(&mut self, now: Instant) -> bool {
+    fn try_acquire_line(&mut self, now: Instant) -> bool {
         if self
-            .minute
-            .is_none_or(|begun| now.duration_since(begun) >= LINES_PER)
+            .window_start
+            .is_none_or(|start| now.duration_since(start) >= RATE_LIMIT_WINDOW)
         {
-            self.minute = Some(now);
-            self.lines = 0;
+            self.window_start = Some(now);
+            self.lines_in_window = 0;
         }
-        self.lines += 1;
-        self.lines <= MOST_LINES
+        self.lines_in_window += 1;
+        self.lines_in_window <= MAX_LINES_PER_WINDOW
     }
 }
 
@@ -145,35 +149,36 @@ mod tests {
     const ADDRESS: &str = "127.0.0.1";
 
     #[tokio::test(start_paused = true)]
-    async fn what_persists_is_warned_of_once() {
+    async fn persistent_refusal_warns_once() {
         let refusals = RefusalLog::default();
-        assert_eq!(refusals.note(ADDRESS, "a").0, Tone::Info);
-        assert_eq!(refusals.note(ADDRESS, "a").0, Tone::Silent);
-        assert_eq!(refusals.note(ADDRESS, "b").0, Tone::Info);
-        tokio::time::advance(PERSISTS).await;
-        assert_eq!(refusals.note(ADDRESS, "a").0, Tone::Warning);
-        assert_eq!(refusals.note(ADDRESS, "a").0, Tone::Silent);
-        tokio::time::advance(SAID_FOR).await;
-        assert_eq!(refusals.note(ADDRESS, "a").0, Tone::Info);
+        assert_eq!(refusals.throttle(ADDRESS, "a").0, LogLevel::Info);
+        assert_eq!(refusals.throttle(ADDRESS, "a").0, LogLevel::Debug);
+        assert_eq!(refusals.throttle(ADDRESS, "b").0, LogLevel::Info);
+        tokio::time::advance(REFUSAL_WARN_DELAY).await;
+        assert_eq!(refusals.throttle(ADDRESS, "a").0, LogLevel::Warning);
+        assert_eq!(refusals.throttle(ADDRESS, "a").0, LogLevel::Debug);
+        tokio::time::advance(DEDUP_WINDOW).await;
+        assert_eq!(refusals.throttle(ADDRESS, "a").0, LogLevel::Info);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_of_reasons_fills_neither_log_nor_memory() {
+    async fn flood_of_distinct_reasons_is_bounded_in_log_and_memory() {
         let refusals = RefusalLog::default();
-        let said = |from: u32| {
-            let tones = (from..from + 10_000).map(|it| refusals.note(ADDRESS, &it.to_string()).0);
-            tones.filter(|tone| *tone != Tone::Silent).count()
+        let count_logged = |start: u32| {
+            let levels = (start..start + 10_000)
+                .map(|reason| refusals.throttle(ADDRESS, &reason.to_string()).0);
+            levels.filter(|level| *level != LogLevel::Debug).count()
         };
-        assert_eq!(said(0), MOST_LINES as usize);
-        tokio::time::advance(LINES_PER).await;
+        assert_eq!(count_logged(0), MAX_LINES_PER_WINDOW as usize);
+        tokio::time::advance(RATE_LIMIT_WINDOW).await;
         assert_eq!(
-            refusals.note(ADDRESS, "next"),
-            (Tone::Info, 10_000 - u64::from(MOST_LINES))
+            refusals.throttle(ADDRESS, "next"),
+            (LogLevel::Info, 10_000 - u64::from(MAX_LINES_PER_WINDOW))
         );
         let state = refusals
             .state
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        assert!(state.seen.len() <= MOST_REMEMBERED);
+        assert!(state.logged.len() <= MAX_TRACKED_REFUSALS);
     }
 }

@@ -1,5 +1,6 @@
-//! The cluster's own certificate authority: made when the cluster forms, kept
-//! by all of its cores, so that any of them can admit a node.
+//! The cluster's built-in certificate authority (CA) and the node keys that it certifies.
+//!
+//! The CA is created when the cluster forms. Every core stores it, so any core can admit a node.
 
 use std::fmt;
 
@@ -19,46 +20,46 @@ use time::{Duration, OffsetDateTime};
 use crate::admission::token::SessionBinding;
 use crate::pki::identity::PeerIdentity;
 
-/// Long enough that nobody has to plan for it; `rotate-ca` makes another.
-const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
-/// A node renews its certificate when a third of this is left.
+/// Long enough that operators need not plan for expiry; `rotate-ca` creates a new CA.
+const CA_LIFETIME: Duration = Duration::days(3650);
+/// Validity period of a node certificate. A node renews it when a third of this remains.
 pub const NODE_LIFETIME: Duration = Duration::days(90);
-/// Clocks of nodes may differ by so much.
+/// Tolerated clock difference between nodes. Certificates are backdated by this much.
 pub const CLOCK_SKEW: Duration = Duration::hours(24);
 
-/// What is signed begins with this, so that a signature for one purpose is good
-/// for no other.
+/// Domain separation prefix, so that a signature made for one purpose is invalid for any other.
 const PROOF_CONTEXT: &[u8] = b"quorate admission by key v1";
 
 /// A certificate authority with its private key.
 pub struct CertificateAuthority {
     cluster: ClusterId,
+    /// Distinguishes the successive CAs of one cluster.
     serial: u32,
     certificate: CertificateDer<'static>,
     key: KeyPair,
 }
 
-/// A node's key pair. The private half never leaves the node.
+/// A node's key pair. The private key never leaves the node.
 pub struct NodeKey(KeyPair);
 
-/// The public half, which an authority signs.
+/// A node's Ed25519 public key, for which the CA issues a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodePublicKey([u8; NODE_KEY_BYTES]);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CaError {
-    #[error("the key cannot be used: {0}")]
+    #[error("invalid key: {0}")]
     Key(String),
-    #[error("the certificate was not made: {0}")]
+    #[error("cannot create the certificate: {0}")]
     Certificate(String),
-    #[error("the system gives no random bytes")]
+    #[error("the system random number generator failed")]
     Random,
 }
 
 impl CertificateAuthority {
-    pub fn make(cluster: ClusterId, serial: u32, now: Timestamp) -> Result<Self, CaError> {
+    pub fn generate(cluster: ClusterId, serial: u32, now: Timestamp) -> Result<Self, CaError> {
         let key = new_key()?;
-        let certificate = authority_params(cluster, serial, now)?
+        let certificate = ca_params(cluster, serial, now)?
             .self_signed(&key)
             .map_err(certificate_error)?;
         Ok(Self {
@@ -69,7 +70,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// What [`CertificateAuthority::certificate`] and [`CertificateAuthority::key_bytes`] gave before.
+    /// Restores a CA from the output of [`CertificateAuthority::certificate`] and
+    /// [`CertificateAuthority::key_bytes`].
     pub fn restore(
         cluster: ClusterId,
         serial: u32,
@@ -80,7 +82,7 @@ impl CertificateAuthority {
             cluster,
             serial,
             certificate: certificate.into(),
-            key: key_from(key)?,
+            key: parse_key(key)?,
         })
     }
 
@@ -97,16 +99,16 @@ impl CertificateAuthority {
         self.serial
     }
 
-    /// Makes a node's certificate.
+    /// Issues a node certificate that binds `identity` to `key`.
     pub fn issue(
         &self,
         identity: &PeerIdentity,
         key: &NodePublicKey,
         now: Timestamp,
     ) -> Result<CertificateDer<'static>, CaError> {
-        // Name and key identifier of the issuer follow from these; the times
-        // do not enter the certificates that it signs.
-        let params = authority_params(self.cluster, self.serial, now)?;
+        // Rebuild the CA's parameters to get the issuer name and key identifier. Their validity
+        // period does not affect the issued certificate.
+        let params = ca_params(self.cluster, self.serial, now)?;
         let issuer = Issuer::new(params, &self.key);
         let certificate = node_params(identity, now)?
             .signed_by(key, &issuer)
@@ -121,7 +123,7 @@ impl NodeKey {
     }
 
     pub fn restore(pkcs8: &[u8]) -> Result<Self, CaError> {
-        key_from(pkcs8).map(Self)
+        parse_key(pkcs8).map(Self)
     }
 
     pub fn public(&self) -> NodePublicKey {
@@ -130,10 +132,10 @@ impl NodeKey {
         NodePublicKey(key)
     }
 
-    /// Shows in this session that this node has the private key.
+    /// Signs `session` to prove possession of the private key.
     pub fn prove(&self, session: &SessionBinding) -> Result<Vec<u8>, CaError> {
-        let signed = self.0.sign(&signed_text(session));
-        signed.map_err(|error| CaError::Key(error.to_string()))
+        let signature = self.0.sign(&proof_input(session));
+        signature.map_err(|error| CaError::Key(error.to_string()))
     }
 
     /// The private key in PKCS #8 form.
@@ -151,15 +153,15 @@ impl NodePublicKey {
         &self.0
     }
 
-    /// Whether the proof was made with the private half, for this session.
-    pub fn is_proof(&self, session: &SessionBinding, proof: &[u8]) -> bool {
+    /// Whether `proof` was made for `session` with the matching private key.
+    pub fn verify(&self, session: &SessionBinding, proof: &[u8]) -> bool {
         UnparsedPublicKey::new(&ED25519, &self.0)
-            .verify(&signed_text(session), proof)
+            .verify(&proof_input(session), proof)
             .is_ok()
     }
 }
 
-fn signed_text(session: &SessionBinding) -> Vec<u8> {
+fn proof_input(session: &SessionBinding) -> Vec<u8> {
     [PROOF_CONTEXT, &session.0].concat()
 }
 
@@ -173,18 +175,18 @@ impl PublicKeyData for NodePublicKey {
     }
 }
 
-/// Ed25519 throughout: signatures have one length, so packets do, and a
-/// simulated run sends the same sizes each time.
+/// Generates an Ed25519 key. Its signatures have a fixed length, which keeps packet sizes
+/// reproducible in simulated runs.
 fn new_key() -> Result<KeyPair, CaError> {
     KeyPair::generate_for(&PKCS_ED25519).map_err(|error| CaError::Key(error.to_string()))
 }
 
-fn key_from(pkcs8: &[u8]) -> Result<KeyPair, CaError> {
+fn parse_key(pkcs8: &[u8]) -> Result<KeyPair, CaError> {
     KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)
         .map_err(|error| CaError::Key(error.to_string()))
 }
 
-fn authority_params(
+fn ca_params(
     cluster: ClusterId,
     serial: u32,
     now: Timestamp,
@@ -199,7 +201,7 @@ fn authority_params(
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params.serial_number = Some(serial_number()?);
-    set_validity(&mut params, now, AUTHORITY_LIFETIME)?;
+    set_validity(&mut params, now, CA_LIFETIME)?;
     Ok(params)
 }
 
@@ -233,7 +235,7 @@ fn set_validity(
     Ok(())
 }
 
-/// Random, positive and of one length.
+/// A random certificate serial number that is positive and has a fixed encoded length.
 fn serial_number() -> Result<SerialNumber, CaError> {
     let mut bytes = [0; 16];
     SystemRandom::new()
@@ -249,7 +251,7 @@ fn certificate_error(error: impl fmt::Display) -> CaError {
 
 impl fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Authority")
+        f.debug_struct("CertificateAuthority")
             .field("cluster", &self.cluster)
             .field("serial", &self.serial)
             .finish_non_exhaustive()
@@ -268,13 +270,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_holds_for_its_key_and_its_session() {
+    fn proof_is_bound_to_key_and_session() {
         let (key, other) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
         let session = SessionBinding([1; 32]);
         let proof = key.prove(&session).unwrap();
-        assert!(key.public().is_proof(&session, &proof));
-        assert!(!key.public().is_proof(&SessionBinding([2; 32]), &proof));
-        assert!(!other.public().is_proof(&session, &proof));
-        assert!(!key.public().is_proof(&session, &proof[1..]));
+        assert!(key.public().verify(&session, &proof));
+        assert!(!key.public().verify(&SessionBinding([2; 32]), &proof));
+        assert!(!other.public().verify(&session, &proof));
+        assert!(!key.public().verify(&session, &proof[1..]));
     }
 }

@@ -1,5 +1,4 @@
-//! What a node shows to others and whom it believes, and the TLS settings that
-//! follow from it.
+//! A node's TLS credentials, and the rustls client and server configurations built from them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,17 +16,17 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::pki::identity::{IdentityError, PeerIdentity};
-use crate::pki::verifier::{ChainVerifier, Trust, UntrustedReason, check_chain};
+use crate::pki::verifier::{ChainVerifier, Trust, UntrustedReason, verify_node_chain};
 
-/// Both sides show a certificate.
+/// ALPN protocol for connections between members. Both sides present a certificate.
 pub(crate) const PEER_PROTOCOL: &[u8] = b"quorate-peer/1";
-/// The dialer has no certificate yet and asks for one.
+/// ALPN protocol for joining nodes, which present no certificate.
 pub(crate) const ADMISSION_PROTOCOL: &[u8] = b"quorate-admission/1";
 
-/// A node's certificate, its key, and the authorities that it trusts.
+/// A node's certificate chain, its private key and the CAs that it trusts.
 #[derive(Clone)]
 pub struct Credentials {
-    /// The node's own first, then what leads to its authority.
+    /// The node's own certificate, followed by any intermediates.
     certificates: Vec<CertificateDer<'static>>,
     key: Arc<PrivateKeyDer<'static>>,
     trusted: Vec<CertificateDer<'static>>,
@@ -38,34 +37,34 @@ pub struct Credentials {
 pub enum CredentialsError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("there is no certificate")]
+    #[error("no certificate was provided")]
     NoCertificate,
-    #[error("the certificate, its key and the trusted authorities do not fit: {0}")]
+    #[error("the certificate, its key and the trusted CAs do not match: {0}")]
     Tls(String),
 }
 
 impl Credentials {
-    /// `certificates` begins with the node's own. `trusted` begins with the
-    /// authority that signed it; two are trusted while one replaces the other.
+    /// `certificates` starts with the node's own certificate, and `trusted` with the CA that issued
+    /// it. Two CAs are trusted during a CA rotation.
     pub fn new(
         certificates: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         trusted: Vec<CertificateDer<'static>>,
     ) -> Result<Self, CredentialsError> {
-        let own = certificates
+        let leaf = certificates
             .first()
             .ok_or(CredentialsError::NoCertificate)?;
-        let identity = PeerIdentity::of(own)?;
+        let identity = PeerIdentity::from_certificate(leaf)?;
         let credentials = Self {
             certificates,
             key: Arc::new(key),
             trusted,
             identity,
         };
-        // What does not fit shows now, not at the first connection.
+        // Build both configurations to detect a mismatch now rather than at the first connection.
         let time = Arc::new(rustls::time_provider::DefaultTimeProvider);
         credentials.server_config(time.clone())?;
-        credentials.peer_config(time)?;
+        credentials.peer_client_config(time)?;
         Ok(credentials)
     }
 
@@ -77,13 +76,13 @@ impl Credentials {
         &self.trusted
     }
 
-    /// Whether a node with the same authorities would accept this one now.
-    pub fn check_own(&self, now: Timestamp) -> Result<(), UntrustedReason> {
-        self.check(&self.certificates, now)
+    /// Checks that a node that trusts the same CAs would accept this node's certificate at `now`.
+    pub fn verify_own_chain(&self, now: Timestamp) -> Result<(), UntrustedReason> {
+        self.verify_chain(&self.certificates, now)
     }
 
-    /// Whether this node would accept another one that shows this chain.
-    pub fn check(
+    /// Checks that this node would accept a peer that presents `chain`.
+    pub fn verify_chain(
         &self,
         chain: &[CertificateDer<'_>],
         now: Timestamp,
@@ -91,19 +90,19 @@ impl Credentials {
         let roots = self.roots();
         let roots = roots.map_err(|error| UntrustedReason::Other(error.to_string()))?;
         let now = UnixTime::since_unix_epoch(Duration::from_millis(now.get()));
-        check_chain(chain, roots, now)
+        verify_node_chain(chain, roots, now)
     }
 
-    /// Bytes that follow from the private key and give nothing of it away.
-    pub(crate) fn derive(&self, purpose: &[u8]) -> [u8; 32] {
+    /// Derives a secret for `purpose` from the private key, without revealing the key.
+    pub(crate) fn derive_secret(&self, purpose: &[u8]) -> [u8; 32] {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.key.secret_der());
         let mut bytes = [0; 32];
         bytes.copy_from_slice(hmac::sign(&key, purpose).as_ref());
         bytes
     }
 
-    /// Accepts nodes with a certificate, and strangers without one, who may ask
-    /// for admission and for nothing else.
+    /// The server configuration. Client certificates are optional, because joining nodes have none;
+    /// such clients may only use the admission service.
     pub(crate) fn server_config(
         &self,
         time: Arc<dyn TimeProvider>,
@@ -126,12 +125,12 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    /// For calls to other nodes of the cluster.
-    pub(crate) fn peer_config(
+    /// The client configuration for connections to other members.
+    pub(crate) fn peer_client_config(
         &self,
         time: Arc<dyn TimeProvider>,
     ) -> Result<Arc<QuicClientConfig>, CredentialsError> {
-        let verifier = ChainVerifier::of_members(self.roots()?, &provider());
+        let verifier = ChainVerifier::for_member(self.roots()?, &provider());
         let mut config = ClientConfig::builder_with_details(provider(), time)
             .with_protocol_versions(&[&TLS13])
             .map_err(tls_error)?
@@ -140,15 +139,15 @@ impl Credentials {
             .with_client_auth_cert(self.chain(), self.key.clone_key())
             .map_err(tls_error)?;
         config.alpn_protocols = vec![PEER_PROTOCOL.to_vec()];
-        finish(config)
+        into_quic_config(config)
     }
 
-    /// What others are shown: the certificate up to the authority that signed it.
-    /// Whoever wants to join has nothing but a hash of the latter.
+    /// The chain presented to other nodes. It includes the issuing CA's certificate, because a
+    /// joining node knows only its fingerprint.
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         let issuer = self.trusted.first();
-        let shown = self.certificates.iter().chain(issuer);
-        shown.cloned().collect()
+        let chain = self.certificates.iter().chain(issuer);
+        chain.cloned().collect()
     }
 
     fn roots(&self) -> Result<RootCertStore, CredentialsError> {
@@ -160,13 +159,13 @@ impl Credentials {
     }
 }
 
-/// For a node that is no member yet: it shows nothing, and `trust` says how it
-/// knows the other side.
-pub(crate) fn stranger_config(
+/// The client configuration for a node that is not a member yet. It presents no certificate and
+/// verifies the server according to `trust`.
+pub(crate) fn join_client_config(
     trust: Trust,
     time: Arc<dyn TimeProvider>,
 ) -> Result<Arc<QuicClientConfig>, CredentialsError> {
-    let verifier = ChainVerifier::of_stranger(trust, &provider());
+    let verifier = ChainVerifier::for_joiner(trust, &provider());
     let mut config = ClientConfig::builder_with_details(provider(), time)
         .with_protocol_versions(&[&TLS13])
         .map_err(tls_error)?
@@ -174,10 +173,10 @@ pub(crate) fn stranger_config(
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     config.alpn_protocols = vec![ADMISSION_PROTOCOL.to_vec()];
-    finish(config)
+    into_quic_config(config)
 }
 
-fn finish(mut config: ClientConfig) -> Result<Arc<QuicClientConfig>, CredentialsError> {
+fn into_quic_config(mut config: ClientConfig) -> Result<Arc<QuicClientConfig>, CredentialsError> {
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
     let config = QuicClientConfig::try_from(config).map_err(tls_error)?;
@@ -212,30 +211,34 @@ mod tests {
     use crate::pki::identity::Subject;
 
     #[test]
-    fn a_certificate_holds_under_its_own_authority_while_it_is_valid() {
+    fn certificate_verifies_only_under_its_ca_and_within_its_validity() {
         let (cluster, node) = (ClusterId::new(1), NodeId::new(2));
-        let made = Timestamp::new(1_700_000_000_000);
-        let after = |time: Duration| Timestamp::new(made.get() + time.as_millis() as u64);
-        let make = || CertificateAuthority::make(cluster, 1, made).unwrap();
-        let (authority, other) = (make(), make());
+        let issued_at = Timestamp::new(1_700_000_000_000);
+        let after =
+            |elapsed: Duration| Timestamp::new(issued_at.get() + elapsed.as_millis() as u64);
+        let generate_ca = || CertificateAuthority::generate(cluster, 1, issued_at).unwrap();
+        let (ca, other_ca) = (generate_ca(), generate_ca());
         let identity = PeerIdentity {
             roles: Roles::Core,
             subject: Subject::Node { cluster, node },
         };
         let key = NodeKey::generate().unwrap();
-        let certificate = authority.issue(&identity, &key.public(), made).unwrap();
-        let check = |trusted: &CertificateAuthority, now| {
-            let private = PrivatePkcs8KeyDer::from(key.bytes().to_vec());
+        let certificate = ca.issue(&identity, &key.public(), issued_at).unwrap();
+        let verify = |trusted: &CertificateAuthority, now| {
+            let private_key = PrivatePkcs8KeyDer::from(key.bytes().to_vec());
             let trusted = vec![trusted.certificate().clone()];
             let chain = vec![certificate.clone()];
-            let credentials = Credentials::new(chain, private.into(), trusted);
-            credentials.unwrap().check_own(now)
+            let credentials = Credentials::new(chain, private_key.into(), trusted);
+            credentials.unwrap().verify_own_chain(now)
         };
-        assert_eq!(check(&authority, made), Ok(()));
-        assert_eq!(check(&other, made), Err(UntrustedReason::OtherAuthority));
+        assert_eq!(verify(&ca, issued_at), Ok(()));
+        assert_eq!(
+            verify(&other_ca, issued_at),
+            Err(UntrustedReason::UnknownCa)
+        );
         let expired = after(Duration::from_secs(91 * 24 * 3600));
-        assert_eq!(check(&authority, expired), Err(UntrustedReason::Expired));
+        assert_eq!(verify(&ca, expired), Err(UntrustedReason::Expired));
         let early = Timestamp::new(0);
-        assert_eq!(check(&authority, early), Err(UntrustedReason::NotYetValid));
+        assert_eq!(verify(&ca, early), Err(UntrustedReason::NotYetValid));
     }
 }

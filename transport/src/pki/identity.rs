@@ -1,4 +1,4 @@
-//! Who a certificate speaks for.
+//! The node identity that a certificate carries in a `quorate://` URI subject alternative name.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,14 +10,14 @@ use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
 const SCHEME: &str = "quorate://";
-/// In place of a cluster id: a certificate of the operator's own authority.
-const OWN_PKI: &str = "pki";
+/// Replaces the cluster ID in certificates issued by the operator's own (external) CA.
+const EXTERNAL_CA_MARKER: &str = "pki";
 
-/// What a node's certificate says in its URI name:
+/// The identity and roles in a node certificate's URI:
 ///
 /// ```text
-/// quorate://<cluster id>/<roles>/<node id>     made by the cluster's authority
-/// quorate://pki/<roles>/<name@host>            made by the operator's own
+/// quorate://<cluster id>/<roles>/<node id>     issued by the cluster's CA
+/// quorate://pki/<roles>/<name@host>            issued by an external CA
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
@@ -25,19 +25,21 @@ pub struct PeerIdentity {
     pub subject: Subject,
 }
 
+/// The node that a certificate identifies: by ID under the cluster's CA, by name under an external
+/// CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     Node { cluster: ClusterId, node: NodeId },
     Name(NodeName),
 }
 
-/// Why a certificate names no node.
+/// Why a certificate contains no valid node identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    #[error("the certificate cannot be read: {0}")]
+    #[error("cannot parse the certificate: {0}")]
     Unreadable(String),
-    #[error("the certificate has {found} names of the form quorate://..., it needs one")]
-    Count { found: usize },
+    #[error("the certificate has {found} names of the form quorate://...; it needs exactly one")]
+    WrongNameCount { found: usize },
     #[error("the certificate's name {name:?} is malformed: {expected}")]
     Malformed {
         name: String,
@@ -46,16 +48,16 @@ pub enum IdentityError {
 }
 
 impl PeerIdentity {
-    pub const fn of_node(cluster: ClusterId, node: NodeId, roles: Roles) -> Self {
+    pub const fn for_node(cluster: ClusterId, node: NodeId, roles: Roles) -> Self {
         Self {
             roles,
             subject: Subject::Node { cluster, node },
         }
     }
 
-    /// Reads the one URI name of ours out of a certificate. Whether the
-    /// certificate is to be trusted has been decided before.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, IdentityError> {
+    /// Extracts the identity from the certificate's single `quorate://` URI. Does not verify the
+    /// certificate.
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, IdentityError> {
         let certificate = EndEntityCert::try_from(certificate)
             .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
         let names: Vec<&str> = certificate
@@ -64,7 +66,7 @@ impl PeerIdentity {
             .collect();
         match names[..] {
             [name] => name.parse(),
-            _ => Err(IdentityError::Count { found: names.len() }),
+            _ => Err(IdentityError::WrongNameCount { found: names.len() }),
         }
     }
 }
@@ -82,19 +84,20 @@ impl FromStr for PeerIdentity {
         let [authority, roles, subject] = parts[..] else {
             return Err(malformed("quorate://AUTHORITY/ROLES/NODE"));
         };
-        let roles = roles_of(roles)
-            .ok_or_else(|| malformed("the roles are `core`, `replicant` or `core,replicant`"))?;
-        let subject = if authority == OWN_PKI {
+        let roles = parse_roles(roles).ok_or_else(|| {
+            malformed("the roles must be `core`, `replicant` or `core,replicant`")
+        })?;
+        let subject = if authority == EXTERNAL_CA_MARKER {
             let name = NodeName::new(subject);
-            Subject::Name(name.map_err(|_| malformed("the node is its name@host"))?)
+            Subject::Name(name.map_err(|_| malformed("the node must be given as name@host"))?)
         } else {
             let cluster = u128::from_str_radix(authority, 16);
             let node = u64::from_str_radix(subject, 16);
             Subject::Node {
                 cluster: ClusterId::new(
-                    cluster.map_err(|_| malformed("a cluster id is hexadecimal"))?,
+                    cluster.map_err(|_| malformed("the cluster ID must be hexadecimal"))?,
                 ),
-                node: NodeId::new(node.map_err(|_| malformed("a node id is hexadecimal"))?),
+                node: NodeId::new(node.map_err(|_| malformed("the node ID must be hexadecimal"))?),
             }
         };
         Ok(Self { roles, subject })
@@ -106,12 +109,14 @@ impl fmt::Display for PeerIdentity {
         let roles = self.roles;
         match &self.subject {
             Subject::Node { cluster, node } => write!(f, "{SCHEME}{cluster}/{roles}/{node}"),
-            Subject::Name(name) => write!(f, "{SCHEME}{OWN_PKI}/{roles}/{}", name.as_str()),
+            Subject::Name(name) => {
+                write!(f, "{SCHEME}{EXTERNAL_CA_MARKER}/{roles}/{}", name.as_str())
+            }
         }
     }
 }
 
-fn roles_of(text: &str) -> Option<Roles> {
+fn parse_roles(text: &str) -> Option<Roles> {
     [Roles::Core, Roles::Replicant, Roles::Both]
         .into_iter()
         .find(|roles| roles.to_string() == text)
@@ -123,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_back() {
+    fn uri_round_trip() {
         for text in [
             "quorate://000102030405060708090a0b0c0d0e0f/core/00000000000000ff",
             "quorate://000102030405060708090a0b0c0d0e0f/core,replicant/00000000000000ff",
@@ -134,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_node_is_refused() {
+    fn malformed_uris_are_rejected() {
         for text in [
             "quorate://",
             "quorate://pki/core",

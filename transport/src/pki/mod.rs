@@ -1,4 +1,9 @@
-//! (module documentation missing)
+//! Certificates and TLS for connections between nodes.
+//!
+//! - `authority`: the cluster's built-in CA, and node key pairs.
+//! - `credentials`: a node's certificate, key and trusted CAs, and the TLS configuration for them.
+//! - `identity`: the node identity encoded in a certificate.
+//! - `verifier`: certificate chain verification.
 
 pub(crate) mod authority;
 pub(crate) mod credentials;

@@ -1,8 +1,8 @@
-//! How a dialer checks the other side's certificate.
+//! Verification of node certificate chains.
 //!
-//! A node has no name that a certificate could be checked against before the
-//! connection is made: its address may be new. So TLS checks the chain alone,
-//! and the handshake above compares the identity in it with the one dialed.
+//! A node's address can change, so there is no host name to check its certificate against. TLS
+//! verifies only the chain; the `Hello` handshake that follows compares the certificate's identity
+//! with the node that was dialled.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,21 +19,22 @@ use rustls::{
     SignatureScheme,
 };
 
-/// SHA-256 over an authority's certificate.
+/// The SHA-256 hash of a CA certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct CaFingerprint([u8; 32]);
 
-/// How a stranger knows whom it is talking to.
+/// How a node that is not a member yet verifies the server's certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
-    /// The chain must end in this authority; a token names it.
-    Authority(CaFingerprint),
-    /// Whoever it is will have to prove that it knows the shared secret.
-    ProofLater,
+    /// The chain must end in the CA with this fingerprint, which comes from a join token.
+    PinnedCa(CaFingerprint),
+    /// Accepts the CA that the server presents. The server is unauthenticated until it proves that
+    /// it knows the cluster's cookie.
+    AnyCa,
 }
 
 impl CaFingerprint {
-    pub fn of(certificate: &CertificateDer<'_>) -> Self {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         let mut hash = [0; 32];
         hash.copy_from_slice(digest::digest(&digest::SHA256, certificate).as_ref());
         Self(hash)
@@ -50,43 +51,43 @@ impl CaFingerprint {
 
 impl fmt::Debug for CaFingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AuthorityHash({:02x?}…)", &self.0[..4])
+        write!(f, "CaFingerprint({:02x?}…)", &self.0[..4])
     }
 }
 
-/// Why a node's certificate is of no use to others.
+/// Why a node's certificate fails verification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UntrustedReason {
-    #[error("no authority that is trusted has signed it")]
-    OtherAuthority,
+    #[error("it is not signed by a trusted CA")]
+    UnknownCa,
     #[error("it has expired")]
     Expired,
-    #[error("it is not valid yet; is the clock right?")]
+    #[error("it is not valid yet; check the system clock")]
     NotYetValid,
-    #[error("it has to serve a server and a client, since a node is both")]
-    Purpose,
+    #[error("it must be valid for both a server and a client, because a node acts as both")]
+    InvalidPurpose,
     #[error("{0}")]
     Other(String),
 }
 
-/// Whether a chain, the node's own certificate first, is good for a server and for a
-/// client. The other sides of its connections would not say more than that it is not.
-pub(crate) fn check_chain(
+/// Verifies `chain` (leaf first) for both server and client authentication. This gives a specific
+/// reason, whereas a peer would only report that it rejected the certificate.
+pub(crate) fn verify_node_chain(
     chain: &[CertificateDer<'_>],
     roots: RootCertStore,
     now: UnixTime,
 ) -> Result<(), UntrustedReason> {
-    let Some((own, intermediates)) = chain.split_first() else {
+    let Some((leaf, intermediates)) = chain.split_first() else {
         return Err(Error::NoCertificatesPresented.into());
     };
     let provider = Arc::new(default_provider());
     let algorithms = provider.signature_verification_algorithms.all;
-    let parsed = ParsedCertificate::try_from(own)?;
+    let parsed = ParsedCertificate::try_from(leaf)?;
     verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, algorithms)?;
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
         .map_err(|error| UntrustedReason::Other(error.to_string()))?
-        .verify_client_cert(own, intermediates, now)?;
+        .verify_client_cert(leaf, intermediates, now)?;
     Ok(())
 }
 
@@ -94,22 +95,20 @@ impl From<Error> for UntrustedReason {
     fn from(error: Error) -> Self {
         use CertificateError as Why;
         match error {
-            Error::InvalidCertificate(Why::UnknownIssuer | Why::BadSignature) => {
-                Self::OtherAuthority
-            }
+            Error::InvalidCertificate(Why::UnknownIssuer | Why::BadSignature) => Self::UnknownCa,
             Error::InvalidCertificate(Why::Expired | Why::ExpiredContext { .. }) => Self::Expired,
             Error::InvalidCertificate(Why::NotValidYet | Why::NotValidYetContext { .. }) => {
                 Self::NotYetValid
             }
             Error::InvalidCertificate(Why::InvalidPurpose | Why::InvalidPurposeContext { .. }) => {
-                Self::Purpose
+                Self::InvalidPurpose
             }
             other => Self::Other(other.to_string()),
         }
     }
 }
 
-/// Checks the chain alone, and that the other side has the key to it.
+/// Verifies the server's chain and its possession of the key, but not its name.
 #[derive(Debug)]
 pub(crate) struct ChainVerifier {
     roots: Roots,
@@ -118,36 +117,37 @@ pub(crate) struct ChainVerifier {
 
 #[derive(Debug)]
 enum Roots {
-    Known(RootCertStore),
-    /// Found in the chain that is shown.
-    Shown(Trust),
+    Configured(RootCertStore),
+    /// The root is taken from the chain that the server presents.
+    Presented(Trust),
 }
 
 impl ChainVerifier {
-    pub(crate) fn of_members(roots: RootCertStore, provider: &CryptoProvider) -> Self {
+    pub(crate) fn for_member(roots: RootCertStore, provider: &CryptoProvider) -> Self {
         Self {
-            roots: Roots::Known(roots),
+            roots: Roots::Configured(roots),
             algorithms: provider.signature_verification_algorithms,
         }
     }
 
-    pub(crate) fn of_stranger(trust: Trust, provider: &CryptoProvider) -> Self {
+    pub(crate) fn for_joiner(trust: Trust, provider: &CryptoProvider) -> Self {
         Self {
-            roots: Roots::Shown(trust),
+            roots: Roots::Presented(trust),
             algorithms: provider.signature_verification_algorithms,
         }
     }
 }
 
 impl Trust {
-    fn root_in(self, chain: &[CertificateDer<'_>]) -> Result<RootCertStore, Error> {
+    /// Returns a store with the first certificate in `chain` that is acceptable as the root.
+    fn select_root(self, chain: &[CertificateDer<'_>]) -> Result<RootCertStore, Error> {
         let mut roots = RootCertStore::empty();
-        let authority = chain.iter().find(|certificate| match self {
-            Self::Authority(hash) => CaFingerprint::of(certificate) == hash,
-            Self::ProofLater => true,
+        let ca = chain.iter().find(|certificate| match self {
+            Self::PinnedCa(hash) => CaFingerprint::from_certificate(certificate) == hash,
+            Self::AnyCa => true,
         });
-        let authority = authority.ok_or(CertificateError::UnknownIssuer)?;
-        roots.add(authority.clone().into_owned())?;
+        let ca = ca.ok_or(CertificateError::UnknownIssuer)?;
+        roots.add(ca.clone().into_owned())?;
         Ok(roots)
     }
 }
@@ -161,12 +161,12 @@ impl ServerCertVerifier for ChainVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let shown;
+        let presented_roots;
         let roots = match &self.roots {
-            Roots::Known(roots) => roots,
-            Roots::Shown(trust) => {
-                shown = trust.root_in(intermediates)?;
-                &shown
+            Roots::Configured(roots) => roots,
+            Roots::Presented(trust) => {
+                presented_roots = trust.select_root(intermediates)?;
+                &presented_roots
             }
         };
         verify_server_cert_signed_by_trust_anchor(

@@ -1,14 +1,12 @@
-//! Calls over one long stream: requests of many callers in one batch, answers
-//! as they come.
+//! Multiplexes RPCs over one long-lived QUIC stream, which is several times cheaper than a stream
+//! per call. Requests are written in batches, and responses may arrive in any order.
 //!
 //! ```text
 //! caller ─ queue ─ writer ══ stream ══ reader ─ handler ─ queue ─ writer ══ ... ─ caller
 //! ```
 //!
-//! A stream a message costs several times as much.
-//!
-//! Dropping a call, for example on timeout, sends a cancel frame, and the server drops the
-//! handler. Each call reserves a queue slot for that frame, so cancelling never has to wait.
+//! Dropping a call, for example on timeout, sends a cancel frame, and the server drops the handler.
+//! Each call reserves a queue slot for that frame, so cancelling never has to wait.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,84 +21,84 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::connection::ConnectionContext;
 use crate::rpc::frame::{
-    Frame, FrameError, FrameKind, FrameReader, PREFACE_BYTES, Preface, gather,
+    Frame, FrameError, FrameKind, FrameReader, PREFACE_BYTES, Preface, encode_frames,
 };
 use crate::rpc::service::{Caller, Serve, Service};
 use crate::tasks::TaskGroup;
 
-/// Requests up to this size share a stream; larger ones would hold the others
-/// up and get one of their own.
-pub(crate) const SMALL_BYTES: usize = 16 * 1024;
+/// Requests up to this size share a stream. Larger ones get their own, to avoid head-of-line
+/// blocking.
+pub(crate) const MAX_SHARED_REQUEST_BYTES: usize = 16 * 1024;
 /// Capacity of the write queue. Because each call reserves a slot, this also bounds the calls in
 /// flight; further callers wait.
-const QUEUE_FRAMES: usize = 1024;
-/// Requests that are served at once from one stream; more wait unread. A well-behaved caller
-/// stays below this limit, so its cancel frames are always read.
-const SERVED_AT_ONCE: usize = QUEUE_FRAMES;
-const SERVED_TO_A_STRANGER: usize = 1;
+const WRITE_QUEUE_CAPACITY: usize = 1024;
+/// Maximum number of requests served concurrently per stream; further ones stay unread. A
+/// well-behaved caller stays below this limit, so its cancel frames are always read.
+const MAX_CONCURRENT_REQUESTS: usize = WRITE_QUEUE_CAPACITY;
+const MAX_CONCURRENT_UNAUTHENTICATED_REQUESTS: usize = 1;
 
-/// The calling end of a lane.
+/// The calling end of an RPC stream.
 #[derive(Debug)]
 pub(crate) struct RpcChannel {
     queue: mpsc::Sender<Frame>,
-    waiting: Arc<Waiting>,
+    in_flight: Arc<InFlightCalls>,
     /// Dropping this resets the stream, which discards a partly sent request.
     _reset_on_drop: oneshot::Sender<()>,
 }
 
-/// Calls without an answer yet.
+/// The calls that are waiting for a response, by call ID.
 #[derive(Debug, Default)]
-struct Waiting {
-    next: AtomicU64,
+struct InFlightCalls {
+    next_call_id: AtomicU64,
     is_closed: AtomicBool,
     calls: Mutex<BTreeMap<u64, oneshot::Sender<Bytes>>>,
 }
 
-/// The stream is gone; whether a request was served is unknown.
+/// The stream has closed. It is unknown whether the request was served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChannelClosed;
 
 /// A call in flight. Cancels the call if dropped before the response has arrived.
-struct Pending<'a> {
-    waiting: &'a Waiting,
-    call: u64,
+struct CallGuard<'a> {
+    in_flight: &'a InFlightCalls,
+    call_id: u64,
     cancel_slot: Option<mpsc::Permit<'a, Frame>>,
 }
 
 impl RpcChannel {
-    /// Takes over a fresh stream; its tasks end with it.
+    /// Spawns the writer and reader tasks for a newly opened stream. They end with the stream.
     pub(crate) fn open(
         tasks: &TaskGroup,
-        line: &ConnectionContext,
+        context: &ConnectionContext,
         preface: Preface,
         (mut send, receive): (SendStream, RecvStream),
-        limit: usize,
+        max_frame_bytes: usize,
     ) -> Self {
-        let (queue, frames) = mpsc::channel(QUEUE_FRAMES);
-        let waiting = Arc::<Waiting>::default();
-        let (written, read) = (Arc::clone(&waiting), Arc::clone(&waiting));
+        let (queue, frames) = mpsc::channel(WRITE_QUEUE_CAPACITY);
+        let in_flight = Arc::<InFlightCalls>::default();
+        let (writer_calls, reader_calls) = (Arc::clone(&in_flight), Arc::clone(&in_flight));
         let (reset_on_drop, dropped) = oneshot::channel();
         tasks.spawn(async move {
             let preface = Bytes::copy_from_slice(&preface.encode());
-            // The reader notices whatever ends the stream.
+            // Write errors can be ignored: the reader detects the end of the stream.
             tokio::select! {
                 biased;
                 _ = dropped => {}
                 _ = write_frames(&mut send, Some(preface), frames) => {}
             }
             let _ = send.reset(VarInt::default());
-            written.close();
+            writer_calls.close();
         });
-        let line = line.clone();
+        let context = context.clone();
         tasks.spawn(async move {
-            if let Err(error) = read.deliver(receive, limit).await {
-                line.end_broken(&error);
+            if let Err(error) = reader_calls.read_responses(receive, max_frame_bytes).await {
+                context.close_on_violation(&error);
             }
-            read.close();
+            reader_calls.close();
         });
         Self {
             queue,
-            waiting,
+            in_flight,
             _reset_on_drop: reset_on_drop,
         }
     }
@@ -112,49 +110,53 @@ impl RpcChannel {
             .await
             .map_err(|_| ChannelClosed)?;
         let request_slot = slots.next().ok_or(ChannelClosed)?;
-        let (sender, answer) = oneshot::channel();
-        let call = self.waiting.next.fetch_add(1, Ordering::Relaxed);
-        self.waiting.lock().insert(call, sender);
-        let _pending = Pending {
-            waiting: &self.waiting,
-            call,
+        let (sender, response) = oneshot::channel();
+        let call_id = self.in_flight.next_call_id.fetch_add(1, Ordering::Relaxed);
+        self.in_flight.lock().insert(call_id, sender);
+        let _guard = CallGuard {
+            in_flight: &self.in_flight,
+            call_id,
             cancel_slot: slots.next(),
         };
-        // After the insertion: whoever closes the lane sees the call, or the
-        // call sees that it is closed.
-        if self.waiting.is_closed.load(Ordering::SeqCst) {
+        // Check after inserting, so that either `close` sees this call or this call sees the closed
+        // flag.
+        if self.in_flight.is_closed.load(Ordering::SeqCst) {
             return Err(ChannelClosed);
         }
         let frame = Frame {
             kind: FrameKind::Request,
-            call,
+            id: call_id,
             body: request,
         };
         request_slot.send(frame);
-        answer.await.map_err(|_| ChannelClosed)
+        response.await.map_err(|_| ChannelClosed)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.waiting.is_closed.load(Ordering::SeqCst)
+        self.in_flight.is_closed.load(Ordering::SeqCst)
     }
 }
 
-impl Waiting {
-    async fn deliver(&self, mut receive: RecvStream, limit: usize) -> Result<(), FrameError> {
-        let mut reader = FrameReader::new(FrameKind::Response, limit);
+impl InFlightCalls {
+    async fn read_responses(
+        &self,
+        mut receive: RecvStream,
+        max_frame_bytes: usize,
+    ) -> Result<(), FrameError> {
+        let mut reader = FrameReader::new(FrameKind::Response, max_frame_bytes);
         while let Ok(Some(chunk)) = receive.read_chunk(usize::MAX, true).await {
             reader.push(chunk.bytes);
-            while let Some(frame) = reader.next()? {
-                self.answer(frame);
+            while let Some(frame) = reader.next_frame()? {
+                self.complete(frame);
             }
         }
         Ok(())
     }
 
-    fn answer(&self, frame: Frame) {
-        if let Some(waiting) = self.lock().remove(&frame.call) {
-            // The caller may have given up in this very moment.
-            let _ = waiting.send(frame.body);
+    fn complete(&self, frame: Frame) {
+        if let Some(sender) = self.lock().remove(&frame.id) {
+            // The caller may have just abandoned the call.
+            let _ = sender.send(frame.body);
         }
     }
 
@@ -168,111 +170,110 @@ impl Waiting {
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        let is_unanswered = self.waiting.lock().remove(&self.call).is_some();
+        let is_unanswered = self.in_flight.lock().remove(&self.call_id).is_some();
         if is_unanswered && let Some(slot) = self.cancel_slot.take() {
             slot.send(Frame {
                 kind: FrameKind::Cancel,
-                call: self.call,
+                id: self.call_id,
                 body: Bytes::new(),
             });
         }
     }
 }
 
-/// Reads a stream's preface.
+/// Reads a stream's preface. Returns `None` if the stream ends or fails first.
 pub(crate) async fn read_preface(receive: &mut RecvStream) -> Option<Result<Preface, FrameError>> {
     let mut bytes = [0; PREFACE_BYTES];
     receive.read_exact(&mut bytes).await.ok()?;
     Some(Preface::decode(bytes))
 }
 
-/// Serves the requests of one stream until it ends. What is under way then is
-/// dropped: nobody waits for it any more.
+/// Serves the requests of one stream until it ends. If the stream fails, running handlers are
+/// dropped, because no caller is waiting for them.
 pub(crate) async fn serve_stream(
     caller: Caller,
     service: Service,
     (mut send, mut receive): (SendStream, RecvStream),
-    serve: Arc<dyn Serve>,
-    limit: usize,
+    request_handler: Arc<dyn Serve>,
+    max_frame_bytes: usize,
 ) -> Result<(), FrameError> {
-    let (answers, frames) = mpsc::channel(QUEUE_FRAMES);
+    let (responses, frames) = mpsc::channel(WRITE_QUEUE_CAPACITY);
     let mut writer = std::pin::pin!(write_frames(&mut send, None, frames));
     let mut handlers = FuturesUnordered::new();
     let mut abort_handles = BTreeMap::<u64, AbortHandle>::new();
-    let mut reader = FrameReader::new(FrameKind::Request, limit);
-    let at_once = match &caller {
-        Caller::Stranger(_) => SERVED_TO_A_STRANGER,
-        Caller::Node(_) => SERVED_AT_ONCE,
+    let mut reader = FrameReader::new(FrameKind::Request, max_frame_bytes);
+    let max_concurrent = match &caller {
+        Caller::Unauthenticated(_) => MAX_CONCURRENT_UNAUTHENTICATED_REQUESTS,
+        Caller::Node(_) => MAX_CONCURRENT_REQUESTS,
     };
     loop {
-        while handlers.len() < at_once
-            && let Some(frame) = reader.next()?
+        while handlers.len() < max_concurrent
+            && let Some(frame) = reader.next_frame()?
         {
             if frame.kind == FrameKind::Cancel {
-                if let Some(handle) = abort_handles.remove(&frame.call) {
+                if let Some(handle) = abort_handles.remove(&frame.id) {
                     handle.abort();
                 }
                 continue;
             }
             let (handle, registration) = AbortHandle::new_pair();
-            abort_handles.insert(frame.call, handle);
-            let answer = serve.serve(caller.clone(), service, frame.body);
-            handlers.push(Abortable::new(respond(frame.call, answer), registration));
+            abort_handles.insert(frame.id, handle);
+            let response = request_handler.serve(caller.clone(), service, frame.body);
+            handlers.push(Abortable::new(respond(frame.id, response), registration));
         }
         tokio::select! {
-            chunk = receive.read_chunk(usize::MAX, true), if handlers.len() < at_once => {
+            chunk = receive.read_chunk(usize::MAX, true), if handlers.len() < max_concurrent => {
                 match chunk {
                     Ok(Some(chunk)) => reader.push(chunk.bytes),
-                    // No more requests; what is under way is answered.
+                    // The caller finished the stream: complete the requests in progress.
                     Ok(None) => break,
                     Err(_) => return Ok(()),
                 }
             }
             Some(response) = handlers.next() => {
                 let Ok(frame) = response else { continue };
-                abort_handles.remove(&frame.call);
-                // The writer makes room for it: it has to run meanwhile.
+                abort_handles.remove(&frame.id);
+                // Keep polling the writer, which is what frees space in the queue.
                 tokio::select! {
-                    sent = answers.send(frame) => if sent.is_err() { return Ok(()) },
+                    sent = responses.send(frame) => if sent.is_err() { return Ok(()) },
                     _ = &mut writer => return Ok(()),
                 }
             }
             _ = &mut writer => return Ok(()),
         }
     }
-    finish(answers, handlers, writer).await;
+    drain_handlers(responses, handlers, writer).await;
     Ok(())
 }
 
-async fn respond(call: u64, answer: impl Future<Output = Bytes>) -> Frame {
+async fn respond(call_id: u64, response: impl Future<Output = Bytes>) -> Frame {
     Frame {
         kind: FrameKind::Response,
-        call,
-        body: answer.await,
+        id: call_id,
+        body: response.await,
     }
 }
 
-async fn finish(
-    answers: mpsc::Sender<Frame>,
+async fn drain_handlers(
+    responses: mpsc::Sender<Frame>,
     mut handlers: FuturesUnordered<impl Future<Output = Result<Frame, Aborted>>>,
     writer: impl Future<Output = Result<(), quinn::WriteError>>,
 ) {
-    let handled = async move {
+    let queue_responses = async move {
         while let Some(response) = handlers.next().await {
             if let Ok(frame) = response
-                && answers.send(frame).await.is_err()
+                && responses.send(frame).await.is_err()
             {
                 return;
             }
         }
     };
-    let (_, _) = futures::join!(handled, writer);
+    let (_, _) = futures::join!(queue_responses, writer);
 }
 
-/// Writes what is queued, all that waits in one go, until nobody can queue any
-/// more; then ends the stream.
+/// Writes queued frames in batches until all senders are dropped, then finishes the stream.
 async fn write_frames(
     send: &mut SendStream,
     preface: Option<Bytes>,
@@ -286,11 +287,11 @@ async fn write_frames(
             chunks.clear();
         }
         if frames.recv_many(&mut batch, 256).await == 0 {
-            // A finished stream cannot be finished again; nothing to do then.
+            // An error only means that the stream is already closed.
             let _ = send.finish();
             return Ok(());
         }
-        gather(batch.iter().map(Frame::borrow), &mut chunks);
+        encode_frames(batch.iter().map(Frame::as_frame_ref), &mut chunks);
         batch.clear();
     }
 }

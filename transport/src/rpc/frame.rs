@@ -1,11 +1,11 @@
-//! How messages stand on a stream.
+//! The wire format of the QUIC streams between nodes.
 //!
 //! ```text
 //! stream:  preface (8 bytes)  frame  frame ...
-//! frame:   length u32 | kind u8 | 0 0 0 | call u64 | body
+//! frame:   length u32 | kind u8 | 0 0 0 | id u64 | body
 //! ```
 //!
-//! Numbers are little-endian. Bodies are sealed by those who exchange them.
+//! Integers are little-endian. Bodies are opaque to this layer.
 
 use std::collections::VecDeque;
 
@@ -17,11 +17,13 @@ pub(crate) const PREFACE_BYTES: usize = 8;
 const HEADER_BYTES: usize = 16;
 const MAGIC: [u8; 4] = *b"QRST";
 const VERSION: u8 = 1;
-/// What is gathered in one buffer; larger bodies are passed on uncopied.
-const BATCH_BYTES: usize = 64 * 1024;
-const COPIED_BYTES: usize = 4 * 1024;
+/// Maximum size of a buffer into which frames are coalesced for writing.
+const MAX_BATCH_BYTES: usize = 64 * 1024;
+/// Bodies up to this size are copied into the batch buffer; larger ones are written without
+/// copying.
+const MAX_COPIED_BODY_BYTES: usize = 4 * 1024;
 
-/// The first bytes of a stream.
+/// The first bytes of a stream, which select the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Preface {
     pub(crate) service: Service,
@@ -30,15 +32,16 @@ pub(crate) struct Preface {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) kind: FrameKind,
-    pub(crate) call: u64,
+    /// The call ID, or the sequence number on a one-way stream.
+    pub(crate) id: u64,
     pub(crate) body: Bytes,
 }
 
-/// A frame that is to be written.
+/// A frame with a borrowed body, for writing.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FrameRef<'a> {
     pub(crate) kind: FrameKind,
-    pub(crate) call: u64,
+    pub(crate) id: u64,
     pub(crate) body: &'a Bytes,
 }
 
@@ -46,24 +49,24 @@ pub(crate) struct FrameRef<'a> {
 pub(crate) enum FrameKind {
     Request = 1,
     Response = 2,
-    /// Of a flow: its number counts the frames, and nothing answers it.
+    /// A frame of a one-way stream. Its ID is a sequence number, and there is no response.
     OneWay = 3,
     /// Cancels the request with the same call ID. Valid wherever a request is.
     Cancel = 4,
 }
 
-/// Why a stream is given up, and its connection with it.
+/// A protocol violation on a stream. It closes the whole connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
-    #[error("a stream that begins with {0:02x?} is none of ours")]
-    Preface([u8; PREFACE_BYTES]),
-    #[error("there is no service {0}")]
-    Service(u8),
-    #[error("a frame of kind {found} stands where one of kind {expected} belongs")]
-    Kind { expected: u8, found: u8 },
+    #[error("invalid stream preface {0:02x?}")]
+    InvalidPreface([u8; PREFACE_BYTES]),
+    #[error("unknown service {0}")]
+    UnknownService(u8),
+    #[error("expected a frame of kind {expected}, found kind {found}")]
+    UnexpectedKind { expected: u8, found: u8 },
     #[error("a frame of {length} bytes exceeds the limit of {limit}")]
     TooLarge { length: usize, limit: usize },
-    #[error("frame {found} of a flow stands where {expected} belongs")]
+    #[error("expected frame {expected} of a one-way stream, found frame {found}")]
     OutOfOrder { expected: u64, found: u64 },
 }
 
@@ -75,149 +78,161 @@ impl Preface {
 
     pub(crate) fn decode(bytes: [u8; PREFACE_BYTES]) -> Result<Self, FrameError> {
         let [a, b, c, d, version, service, 0, 0] = bytes else {
-            return Err(FrameError::Preface(bytes));
+            return Err(FrameError::InvalidPreface(bytes));
         };
         if [a, b, c, d] != MAGIC || version != VERSION {
-            return Err(FrameError::Preface(bytes));
+            return Err(FrameError::InvalidPreface(bytes));
         }
-        let service = Service::of_number(service).ok_or(FrameError::Service(service))?;
+        let service = Service::from_u8(service).ok_or(FrameError::UnknownService(service))?;
         Ok(Self { service })
     }
 }
 
 impl Frame {
-    pub(crate) fn borrow(&self) -> FrameRef<'_> {
+    pub(crate) fn as_frame_ref(&self) -> FrameRef<'_> {
         FrameRef {
             kind: self.kind,
-            call: self.call,
+            id: self.id,
             body: &self.body,
         }
     }
 }
 
 impl FrameRef<'_> {
+    /// The number of bytes that this frame takes up in a batch buffer.
     fn copied_bytes(self) -> usize {
-        let body = self.body.len();
-        HEADER_BYTES + if body <= COPIED_BYTES { body } else { 0 }
+        let body_len = self.body.len();
+        HEADER_BYTES
+            + if body_len <= MAX_COPIED_BODY_BYTES {
+                body_len
+            } else {
+                0
+            }
     }
 
     fn put_header(self, buffer: &mut BytesMut) {
-        // A body has passed the limit, which is far below 4 GiB.
+        // The body has been checked against a size limit far below 4 GiB.
         buffer.put_u32_le(self.body.len() as u32);
         buffer.put_u8(self.kind as u8);
         buffer.put_bytes(0, 3);
-        buffer.put_u64_le(self.call);
+        buffer.put_u64_le(self.id);
     }
 }
 
-/// Cuts what arrives into frames. What a header promises is believed only as
-/// far as it arrives: memory grows with the bytes that came.
+/// Splits received chunks into frames. Memory grows only with the bytes received, never with the
+/// length that a header claims.
 ///
-/// A frame that lies within a chunk is a part of that chunk; one that is split
-/// over several is put together, and nothing else is copied.
+/// A frame that lies within one chunk is returned without copying. Only frames that span chunks are
+/// reassembled.
 #[derive(Debug)]
 pub(crate) struct FrameReader {
-    /// The one kind that may come.
+    /// The expected kind of frame. `Request` also permits `Cancel`.
     kind: FrameKind,
-    limit: usize,
-    /// The beginning of a frame whose rest is in later chunks.
-    split: BytesMut,
+    max_body_bytes: usize,
+    /// The start of a frame that continues in later chunks.
+    partial: BytesMut,
     chunks: VecDeque<Bytes>,
 }
 
 impl FrameReader {
-    pub(crate) fn new(kind: FrameKind, limit: usize) -> Self {
+    pub(crate) fn new(kind: FrameKind, max_body_bytes: usize) -> Self {
         Self {
             kind,
-            limit,
-            split: BytesMut::new(),
+            max_body_bytes,
+            partial: BytesMut::new(),
             chunks: VecDeque::new(),
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.split.is_empty() && self.chunks.is_empty()
+        self.partial.is_empty() && self.chunks.is_empty()
     }
 
-    /// Takes in what arrived.
+    /// Appends a chunk received from the stream.
     pub(crate) fn push(&mut self, chunk: Bytes) {
         if !chunk.is_empty() {
             self.chunks.push_back(chunk);
         }
     }
 
-    pub(crate) fn next(&mut self) -> Result<Option<Frame>, FrameError> {
+    /// Returns the next complete frame, or `None` if more bytes are needed.
+    pub(crate) fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         while let Some(chunk) = self.chunks.front_mut() {
-            if self.split.is_empty() {
-                if let Some(frame) = take_frame(chunk, self.kind, self.limit)? {
+            if self.partial.is_empty() {
+                if let Some(frame) = take_frame(chunk, self.kind, self.max_body_bytes)? {
                     if chunk.is_empty() {
                         self.chunks.pop_front();
                     }
                     return Ok(Some(frame));
                 }
-                self.split.extend_from_slice(chunk);
+                self.partial.extend_from_slice(chunk);
                 self.chunks.pop_front();
                 continue;
             }
-            let missing = missing_bytes(&self.split, self.kind, self.limit)?;
+            let missing = missing_bytes(&self.partial, self.kind, self.max_body_bytes)?;
             let part = chunk.split_to(missing.min(chunk.len()));
             if chunk.is_empty() {
                 self.chunks.pop_front();
             }
-            self.split.extend_from_slice(&part);
-            if missing_bytes(&self.split, self.kind, self.limit)? == 0 {
-                let mut whole = std::mem::take(&mut self.split).freeze();
-                return take_frame(&mut whole, self.kind, self.limit);
+            self.partial.extend_from_slice(&part);
+            if missing_bytes(&self.partial, self.kind, self.max_body_bytes)? == 0 {
+                let mut complete = std::mem::take(&mut self.partial).freeze();
+                return take_frame(&mut complete, self.kind, self.max_body_bytes);
             }
         }
         Ok(None)
     }
 }
 
-/// The first frame of the bytes, if all of it is there.
+/// Removes and returns the first frame of `bytes`, if it is complete.
 fn take_frame(
     bytes: &mut Bytes,
     kind: FrameKind,
-    limit: usize,
+    max_body_bytes: usize,
 ) -> Result<Option<Frame>, FrameError> {
     let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
         return Ok(None);
     };
-    let (length, kind, call) = parse_header(header, kind, limit)?;
+    let (length, kind, id) = parse_header(header, kind, max_body_bytes)?;
     if bytes.len() < HEADER_BYTES + length {
         return Ok(None);
     }
     bytes.advance(HEADER_BYTES);
     let body = bytes.split_to(length);
-    Ok(Some(Frame { kind, call, body }))
+    Ok(Some(Frame { kind, id, body }))
 }
 
-/// What the beginning of a frame lacks: first to a header, then to the frame.
-fn missing_bytes(begun: &[u8], kind: FrameKind, limit: usize) -> Result<usize, FrameError> {
-    let Some(header) = begun.first_chunk::<HEADER_BYTES>() else {
-        return Ok(HEADER_BYTES - begun.len());
+/// The number of bytes needed to complete the header of `partial` or, once it has one, the frame.
+fn missing_bytes(
+    partial: &[u8],
+    kind: FrameKind,
+    max_body_bytes: usize,
+) -> Result<usize, FrameError> {
+    let Some(header) = partial.first_chunk::<HEADER_BYTES>() else {
+        return Ok(HEADER_BYTES - partial.len());
     };
-    let (length, ..) = parse_header(header, kind, limit)?;
-    Ok((HEADER_BYTES + length).saturating_sub(begun.len()))
+    let (length, ..) = parse_header(header, kind, max_body_bytes)?;
+    Ok((HEADER_BYTES + length).saturating_sub(partial.len()))
 }
 
-/// Small frames go into shared buffers, large bodies stand by themselves.
-pub(crate) fn gather<'a>(
+/// Encodes `frames` into `chunks`. Headers and small bodies are coalesced into shared buffers;
+/// large bodies become chunks of their own.
+pub(crate) fn encode_frames<'a>(
     frames: impl Iterator<Item = FrameRef<'a>> + Clone,
     chunks: &mut Vec<Bytes>,
 ) {
-    // Exact: a buffer lives until all of it was acknowledged.
-    let mut left: usize = frames.clone().map(FrameRef::copied_bytes).sum();
+    // Size the buffers exactly: each stays allocated until all its bytes are acknowledged.
+    let mut remaining: usize = frames.clone().map(FrameRef::copied_bytes).sum();
     let mut buffer = BytesMut::new();
     for frame in frames {
         let copied = frame.copied_bytes();
         if buffer.capacity() - buffer.len() < copied {
             flush(&mut buffer, chunks);
-            buffer = BytesMut::with_capacity(left.min(BATCH_BYTES));
+            buffer = BytesMut::with_capacity(remaining.min(MAX_BATCH_BYTES));
         }
-        left -= copied;
+        remaining -= copied;
         frame.put_header(&mut buffer);
-        if frame.body.len() <= COPIED_BYTES {
+        if frame.body.len() <= MAX_COPIED_BODY_BYTES {
             buffer.extend_from_slice(frame.body);
         } else {
             flush(&mut buffer, chunks);
@@ -236,7 +251,7 @@ fn flush(buffer: &mut BytesMut, chunks: &mut Vec<Bytes>) {
 fn parse_header(
     header: &[u8; HEADER_BYTES],
     kind: FrameKind,
-    limit: usize,
+    max_body_bytes: usize,
 ) -> Result<(usize, FrameKind, u64), FrameError> {
     let mut header = &header[..];
     let length = header.get_u32_le() as usize;
@@ -244,14 +259,17 @@ fn parse_header(
     let kind = match kind {
         _ if found == expected => kind,
         FrameKind::Request if found == FrameKind::Cancel as u8 => FrameKind::Cancel,
-        _ => return Err(FrameError::Kind { expected, found }),
+        _ => return Err(FrameError::UnexpectedKind { expected, found }),
     };
     header.advance(3);
-    let call = header.get_u64_le();
-    if length > limit {
-        return Err(FrameError::TooLarge { length, limit });
+    let id = header.get_u64_le();
+    if length > max_body_bytes {
+        return Err(FrameError::TooLarge {
+            length,
+            limit: max_body_bytes,
+        });
     }
-    Ok((length, kind, call))
+    Ok((length, kind, id))
 }
 
 #[cfg(test)]
@@ -265,7 +283,7 @@ mod tests {
     fn encode(frames: &[Frame]) -> Bytes {
         let mut bytes = BytesMut::new();
         for frame in frames {
-            frame.borrow().put_header(&mut bytes);
+            frame.as_frame_ref().put_header(&mut bytes);
             bytes.extend_from_slice(&frame.body);
         }
         bytes.freeze()
@@ -275,7 +293,7 @@ mod tests {
         let mut frames = Vec::new();
         for chunk in chunks {
             reader.push(chunk);
-            while let Some(frame) = reader.next()? {
+            while let Some(frame) = reader.next_frame()? {
                 frames.push(frame);
             }
         }
@@ -283,74 +301,77 @@ mod tests {
     }
 
     fn any_frame() -> impl Strategy<Value = Frame> {
-        (any::<u64>(), vec(any::<u8>(), 0..200)).prop_map(|(call, body)| Frame {
+        (any::<u64>(), vec(any::<u8>(), 0..200)).prop_map(|(id, body)| Frame {
             kind: FrameKind::OneWay,
-            call,
+            id,
             body: body.into(),
         })
     }
 
     proptest! {
         #[test]
-        fn frames_survive_any_cut(
+        fn frames_round_trip_across_any_chunk_boundaries(
             frames in vec(any_frame(), 0..8),
             cuts in vec(0.0..1.0_f64, 0..12),
         ) {
             let bytes = encode(&frames);
-            let mut at: Vec<usize> =
+            let mut boundaries: Vec<usize> =
                 cuts.iter().map(|cut| (cut * bytes.len() as f64) as usize).collect();
-            at.extend([0, bytes.len()]);
-            at.sort_unstable();
-            let chunks = at.windows(2).map(|pair| bytes.slice(pair[0]..pair[1])).collect();
-            let read = read_all(&mut FrameReader::new(FrameKind::OneWay, 1024), chunks);
-            prop_assert_eq!(read.unwrap(), frames);
+            boundaries.extend([0, bytes.len()]);
+            boundaries.sort_unstable();
+            let chunks = boundaries.windows(2).map(|pair| bytes.slice(pair[0]..pair[1])).collect();
+            let decoded = read_all(&mut FrameReader::new(FrameKind::OneWay, 1024), chunks);
+            prop_assert_eq!(decoded.unwrap(), frames);
         }
 
         #[test]
-        fn garbage_is_an_error_or_too_little(bytes in vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_do_not_panic(bytes in vec(any::<u8>(), 0..300)) {
             let mut reader = FrameReader::new(FrameKind::Request, 64);
             let _ = read_all(&mut reader, vec![bytes.into()]);
         }
     }
 
     #[test]
-    fn a_length_of_four_gigabytes_is_refused_at_once() {
+    fn oversized_length_is_rejected_without_allocating() {
         let mut reader = FrameReader::new(FrameKind::Request, 1 << 20);
         reader.push(Bytes::from_static(&[
             0xff, 0xff, 0xff, 0xff, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
         ]));
         assert_eq!(
-            reader.next().unwrap_err(),
+            reader.next_frame().unwrap_err(),
             FrameError::TooLarge {
                 length: u32::MAX as usize,
                 limit: 1 << 20
             }
         );
-        assert_eq!(reader.split.capacity(), 0);
+        assert_eq!(reader.partial.capacity(), 0);
     }
 
     #[test]
-    fn a_frame_of_another_kind_is_refused() {
+    fn unexpected_frame_kind_is_rejected() {
         let frame = Frame {
             kind: FrameKind::Response,
-            call: 1,
+            id: 1,
             body: Bytes::new(),
         };
         let mut reader = FrameReader::new(FrameKind::Request, 64);
         reader.push(encode(&[frame]));
         let (expected, found) = (1, 2);
-        assert_eq!(reader.next(), Err(FrameError::Kind { expected, found }));
+        assert_eq!(
+            reader.next_frame(),
+            Err(FrameError::UnexpectedKind { expected, found })
+        );
     }
 
     #[test]
-    fn a_preface_names_its_service() {
+    fn preface_round_trips_and_rejects_invalid_bytes() {
         for service in Service::ALL {
             let preface = Preface { service };
             assert_eq!(Preface::decode(preface.encode()), Ok(preface));
         }
         assert_eq!(
             Preface::decode(*b"QRST\x01\xff\0\0"),
-            Err(FrameError::Service(0xff))
+            Err(FrameError::UnknownService(0xff))
         );
         assert!(Preface::decode(*b"GET / HT").is_err());
         assert!(Preface::decode(*b"QRST\x02\x02\0\0").is_err());

@@ -1,4 +1,5 @@
-//! How a node reaches another node.
+//! The [`Link`] trait: request/response calls to other nodes, independent of the network that
+//! carries them.
 
 use std::time::Duration;
 
@@ -6,12 +7,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_model::ids::NodeId;
 
-/// Carries one request to one node and brings its answer back. The bytes are
-/// sealed and checked by the caller; a link adds identity, so that the caller
-/// that the other side sees is true.
+/// Sends a request to a node and returns its response. The caller encodes and validates the bytes;
+/// the link authenticates the sender to the receiving node.
 ///
-/// A link bounds what it has in flight. Dropping the future gives the call up;
-/// the other side may serve it all the same.
+/// A link bounds the number of calls in flight. Dropping the future abandons the call, but the
+/// other node may still serve it.
 pub trait Link: Send + Sync + 'static {
     fn call(
         &self,
@@ -21,13 +21,13 @@ pub trait Link: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, LinkError>>;
 }
 
-/// Why there is no answer. Whether the other side got the request is unknown
-/// in every case but `TooLarge`.
+/// Why a call got no response. Except for `TooLarge`, it is unknown whether the other node received
+/// the request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     #[error("node {to} cannot be reached: {detail}")]
     Unreachable { to: NodeId, detail: String },
-    #[error("node {to} did not answer within {timeout_ms} ms")]
+    #[error("node {to} did not respond within {timeout_ms} ms")]
     Timeout { to: NodeId, timeout_ms: u64 },
     #[error("a message of {bytes} bytes to node {to} exceeds the link's limit of {limit}")]
     TooLarge {

@@ -1,5 +1,5 @@
-//! Links between nodes in one process, for tests and benches: the same bytes
-//! as on a wire, and cuts on demand.
+//! An in-process implementation of [`Link`] for tests and benchmarks. It carries the same bytes as
+//! the real transport and can isolate nodes to simulate partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,19 +18,19 @@ pub struct MemoryNetwork {
     shared: Arc<RwLock<Nodes>>,
 }
 
-/// One node's links into a [`MemoryNetwork`].
+/// The link through which one node calls the others in a [`MemoryNetwork`].
 #[derive(Debug, Clone)]
 pub struct MemoryLink {
     from: NodeId,
     network: MemoryNetwork,
 }
 
-type Serve = Arc<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
+type Handler = Arc<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 #[derive(Default)]
 struct Nodes {
-    serving: BTreeMap<NodeId, Serve>,
-    cut_off: BTreeSet<NodeId>,
+    handlers: BTreeMap<NodeId, Handler>,
+    isolated: BTreeSet<NodeId>,
 }
 
 impl MemoryNetwork {
@@ -39,48 +39,48 @@ impl MemoryNetwork {
         Arc::new(MemoryLink { from, network })
     }
 
-    /// From now on `serve` answers calls to the node.
+    /// Registers `handler` to serve calls to `node`. It receives the caller's ID and the request.
     pub fn attach<F>(
         &self,
         node: NodeId,
-        serve: impl Fn(NodeId, Bytes) -> F + Send + Sync + 'static,
+        handler: impl Fn(NodeId, Bytes) -> F + Send + Sync + 'static,
     ) where
         F: Future<Output = Bytes> + Send + 'static,
     {
-        let serve: Serve = Arc::new(move |from, request| Box::pin(serve(from, request)));
-        self.change(|nodes| drop(nodes.serving.insert(node, serve)));
+        let handler: Handler = Arc::new(move |from, request| Box::pin(handler(from, request)));
+        self.update(|nodes| drop(nodes.handlers.insert(node, handler)));
     }
 
     pub fn detach(&self, node: NodeId) {
-        self.change(|nodes| drop(nodes.serving.remove(&node)));
+        self.update(|nodes| drop(nodes.handlers.remove(&node)));
     }
 
-    /// Cuts a node off from all others, or heals it.
-    pub fn cut_off(&self, node: NodeId, is_cut_off: bool) {
-        self.change(|nodes| {
-            if is_cut_off {
-                nodes.cut_off.insert(node);
+    /// Partitions `node` from all other nodes, or heals the partition.
+    pub fn set_isolated(&self, node: NodeId, is_isolated: bool) {
+        self.update(|nodes| {
+            if is_isolated {
+                nodes.isolated.insert(node);
             } else {
-                nodes.cut_off.remove(&node);
+                nodes.isolated.remove(&node);
             }
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut Nodes)) {
+    fn update(&self, update: impl FnOnce(&mut Nodes)) {
         match self.shared.write() {
-            Ok(mut nodes) => change(&mut nodes),
-            Err(_) => panic!("the memory network is unusable: a change of it panicked before"),
+            Ok(mut nodes) => update(&mut nodes),
+            Err(_) => panic!("memory network lock is poisoned"),
         }
     }
 
-    fn reach(&self, from: NodeId, to: NodeId) -> Option<Serve> {
+    fn reachable_handler(&self, from: NodeId, to: NodeId) -> Option<Handler> {
         let Ok(nodes) = self.shared.read() else {
-            panic!("the memory network is unusable: a change of it panicked before");
+            panic!("memory network lock is poisoned");
         };
-        if nodes.cut_off.contains(&from) || nodes.cut_off.contains(&to) {
+        if nodes.isolated.contains(&from) || nodes.isolated.contains(&to) {
             return None;
         }
-        nodes.serving.get(&to).cloned()
+        nodes.handlers.get(&to).cloned()
     }
 }
 
@@ -96,17 +96,21 @@ impl Link for MemoryLink {
         Box::pin(async move {
             let unreachable = || LinkError::Unreachable {
                 to,
-                detail: String::from("cut off or not attached"),
+                detail: String::from("isolated or not attached"),
             };
-            let serve = network.reach(from, to).ok_or_else(unreachable)?;
-            let answer = tokio::time::timeout(timeout, serve(from, request)).await;
-            let answer = answer.map_err(|_| LinkError::Timeout {
+            let handler = network
+                .reachable_handler(from, to)
+                .ok_or_else(unreachable)?;
+            let response = tokio::time::timeout(timeout, handler(from, request)).await;
+            let response = response.map_err(|_| LinkError::Timeout {
                 to,
                 timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
             })?;
-            // A cut takes the answers of calls under way, too.
-            network.reach(from, to).ok_or_else(unreachable)?;
-            Ok(answer)
+            // A partition also drops the responses to calls in flight.
+            network
+                .reachable_handler(from, to)
+                .ok_or_else(unreachable)?;
+            Ok(response)
         })
     }
 }

@@ -1,4 +1,5 @@
-//! Serves the streams that the other side of a connection opens.
+//! Accepts the streams that the remote side of a connection opens, checks that it may use the
+//! requested service, and passes them to the request handler.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,33 +13,34 @@ use crate::rpc::service::{Caller, Serve, Service};
 use crate::stream::one_way::OneWayReceiver;
 use crate::tasks::TaskGroup;
 
-/// A stream that says nothing for so long is none.
+/// A stream that sends no preface within this time is dropped.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Serves the incoming streams of one connection.
 #[derive(Clone)]
-pub(crate) struct Host {
-    pub(crate) line: ConnectionContext,
+pub(crate) struct StreamServer {
+    pub(crate) context: ConnectionContext,
     pub(crate) caller: Caller,
-    pub(crate) serve: Arc<dyn Serve>,
-    /// The largest message.
-    pub(crate) limit: usize,
-    /// The largest frame of a flow.
-    pub(crate) flow_limit: usize,
+    pub(crate) handler: Arc<dyn Serve>,
+    /// Maximum size of an RPC request.
+    pub(crate) max_message_bytes: usize,
+    /// Maximum size of a frame on a one-way stream.
+    pub(crate) max_one_way_frame_bytes: usize,
 }
 
-impl Host {
-    /// Until the connection ends.
+impl StreamServer {
+    /// Spawns a task for each incoming stream until the connection closes.
     pub(crate) async fn run(self, tasks: TaskGroup) {
         loop {
-            let host = self.clone();
+            let server = self.clone();
             tokio::select! {
                 biased;
-                stream = self.line.quic.accept_bi() => match stream {
-                    Ok(stream) => tasks.spawn(host.serve_calls(stream)),
+                stream = self.context.quic.accept_bi() => match stream {
+                    Ok(stream) => tasks.spawn(server.serve_calls(stream)),
                     Err(_) => return,
                 },
-                stream = self.line.quic.accept_uni() => match stream {
-                    Ok(stream) => tasks.spawn(host.serve_flow(stream)),
+                stream = self.context.quic.accept_uni() => match stream {
+                    Ok(stream) => tasks.spawn(server.serve_one_way(stream)),
                     Err(_) => return,
                 },
             }
@@ -46,45 +48,52 @@ impl Host {
     }
 
     async fn serve_calls(self, (send, mut receive): (SendStream, RecvStream)) {
-        let Some(service) = self.service_of(&mut receive).await else {
+        let Some(service) = self.read_authorized_service(&mut receive).await else {
             return;
         };
-        let (caller, serve) = (self.caller.clone(), Arc::clone(&self.serve));
-        let served = serve_stream(caller, service, (send, receive), serve, self.limit);
+        let (caller, handler) = (self.caller.clone(), Arc::clone(&self.handler));
+        let serving = serve_stream(
+            caller,
+            service,
+            (send, receive),
+            handler,
+            self.max_message_bytes,
+        );
         tokio::select! {
             biased;
-            // While a handler runs, nobody may be reading what would tell.
-            _ = self.line.quic.closed() => {}
-            served = served => if let Err(error) = served {
-                self.line.end_broken(&error);
+            // At its concurrency limit the stream is not read, so it would not notice the close.
+            _ = self.context.quic.closed() => {}
+            result = serving => if let Err(error) = result {
+                self.context.close_on_violation(&error);
             },
         }
     }
 
-    async fn serve_flow(self, mut receive: RecvStream) {
-        let Some(service) = self.service_of(&mut receive).await else {
+    async fn serve_one_way(self, mut receive: RecvStream) {
+        let Some(service) = self.read_authorized_service(&mut receive).await else {
             return;
         };
-        // A stranger has no streams of this kind.
+        // Unauthenticated callers cannot open unidirectional streams.
         if let Caller::Node(peer) = self.caller.clone() {
-            let serve = Arc::clone(&self.serve);
-            let flow = OneWayReceiver::new(self, receive);
-            serve.receive(peer, service, flow).await;
+            let handler = Arc::clone(&self.handler);
+            let receiver = OneWayReceiver::new(self, receive);
+            handler.receive(peer, service, receiver).await;
         }
     }
 
-    /// What a stream is for, if the caller may open it.
-    async fn service_of(&self, receive: &mut RecvStream) -> Option<Service> {
+    /// Reads the preface and returns the requested service. Closes the connection if the preface is
+    /// invalid or the caller may not use the service.
+    async fn read_authorized_service(&self, receive: &mut RecvStream) -> Option<Service> {
         let preface = tokio::time::timeout(PREFACE_TIMEOUT, read_preface(receive)).await;
         match preface.ok()?? {
-            Ok(Preface { service }) if service.is_open_to(&self.caller) => Some(service),
+            Ok(Preface { service }) if service.is_allowed_for(&self.caller) => Some(service),
             Ok(Preface { service }) => {
                 let reason = format!("{service:?} is not open to this node");
-                close(&self.line.quic, CloseCode::NotAllowed, &reason);
+                close(&self.context.quic, CloseCode::NotAllowed, &reason);
                 None
             }
             Err(error) => {
-                self.line.end_broken(&error);
+                self.context.close_on_violation(&error);
                 None
             }
         }

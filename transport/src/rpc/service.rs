@@ -1,4 +1,5 @@
-//! What nodes ask of each other, and who may ask what.
+//! The services that nodes offer each other, the rules for which callers may use them, and the
+//! [`Serve`] trait that handles their requests.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -9,38 +10,40 @@ use quorate_model::ids::{Incarnation, NodeId, Origin};
 use crate::admission::token::SessionBinding;
 use crate::stream::one_way::OneWayReceiver;
 
-/// A kind of stream. The number is on the wire.
+/// The service that a stream addresses. The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Service {
-    /// A stranger asks to be let in.
+    /// Requests from nodes that are not members yet.
     Admission = 1,
-    /// The Raft group: among cores alone.
+    /// Raft traffic of the metadata group. Cores only.
     Raft = 2,
-    /// Joining, leaving, status.
+    /// Cluster management, such as joining, leaving and status.
     Control = 3,
-    /// Replicants follow the cores.
+    /// The feed of cluster state changes that replicants poll from cores.
     Feed = 4,
-    /// What clients publish, between the nodes that serve them.
+    /// MQTT messages forwarded directly from one node to another.
     Messages = 5,
-    /// The same for a node that the sender does not reach: to a core that may.
-    Detour = 6,
-    /// The same from the core to that node.
-    Carried = 7,
-    /// The Raft groups of the message log: among cores alone.
+    /// First hop of relayed MQTT messages: from a sender that cannot reach the destination to a
+    /// core.
+    Relay = 6,
+    /// Second hop of relayed MQTT messages: from the core to the destination.
+    Relayed = 7,
+    /// Raft traffic of the message log's shards. Cores only.
     Shard = 8,
-    /// Nodes have messages kept, and read them.
+    /// Appends to and reads from the message log.
     Log = 9,
 }
 
-/// Who is on the other side, as its certificate says.
+/// The remote side of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
-    /// Nobody knows; a proof has to be bound to this session.
-    Stranger(SessionBinding),
+    /// A caller without a certificate. Any proof that it sends must be bound to this TLS session.
+    Unauthenticated(SessionBinding),
     Node(KnownPeer),
 }
 
+/// A node whose identity was verified in the handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownPeer {
     pub node: NodeId,
@@ -50,7 +53,7 @@ pub struct KnownPeer {
 }
 
 impl KnownPeer {
-    pub const fn life(&self) -> Origin {
+    pub const fn origin(&self) -> Origin {
         Origin {
             node: self.node,
             incarnation: self.incarnation,
@@ -58,14 +61,14 @@ impl KnownPeer {
     }
 }
 
-/// Answers what others ask.
+/// Handles incoming requests and one-way streams.
 pub trait Serve: Send + Sync + 'static {
     /// Returns the response to a request, even to a malformed one. The future must be cancel-safe:
     /// it is dropped when the caller abandons the call or the connection closes.
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes>;
 
-    /// Takes in what a node sends one way. Who drops the flow before its end tells
-    /// the sender so; that is also what those do who expect none.
+    /// Consumes a one-way stream. Dropping the receiver before the stream ends notifies the sender;
+    /// the default implementation does so immediately.
     fn receive(&self, _: KnownPeer, _: Service, _: OneWayReceiver) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
@@ -78,26 +81,28 @@ impl Service {
         Self::Control,
         Self::Feed,
         Self::Messages,
-        Self::Detour,
-        Self::Carried,
+        Self::Relay,
+        Self::Relayed,
         Self::Shard,
         Self::Log,
     ];
 
-    pub(crate) fn of_number(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| *it as u8 == number)
+    pub(crate) fn from_u8(number: u8) -> Option<Self> {
+        Self::ALL
+            .into_iter()
+            .find(|service| *service as u8 == number)
     }
 
-    /// A replicant's certificate opens no Raft stream, and no certificate opens
-    /// nothing but the door.
-    pub(crate) const fn is_open_to(self, caller: &Caller) -> bool {
+    /// Whether `caller` may use this service. Unauthenticated callers may use only `Admission`, and
+    /// the Raft services and `Relayed` require a core's certificate.
+    pub(crate) const fn is_allowed_for(self, caller: &Caller) -> bool {
         match (self, caller) {
-            (Self::Admission, Caller::Stranger(_)) => true,
-            (Self::Admission, Caller::Node(_)) | (_, Caller::Stranger(_)) => false,
-            // Who carries is believed whose messages it carries.
-            (Self::Raft | Self::Carried | Self::Shard, Caller::Node(peer)) => peer.roles.is_core(),
+            (Self::Admission, Caller::Unauthenticated(_)) => true,
+            (Self::Admission, Caller::Node(_)) | (_, Caller::Unauthenticated(_)) => false,
+            // `Relayed` needs a core because the receiver trusts the origin that the relay states.
+            (Self::Raft | Self::Relayed | Self::Shard, Caller::Node(peer)) => peer.roles.is_core(),
             (
-                Self::Control | Self::Feed | Self::Messages | Self::Detour | Self::Log,
+                Self::Control | Self::Feed | Self::Messages | Self::Relay | Self::Log,
                 Caller::Node(_),
             ) => true,
         }
@@ -110,8 +115,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_may_open_what() {
-        let stranger = Caller::Stranger(SessionBinding([0; 32]));
+    fn service_access_depends_on_caller_role() {
+        let unauthenticated = Caller::Unauthenticated(SessionBinding([0; 32]));
         let node = |roles| {
             Caller::Node(KnownPeer {
                 node: NodeId::new(1),
@@ -120,17 +125,24 @@ mod tests {
                 roles,
             })
         };
-        let open = |caller: &Caller| Service::ALL.map(|service| service.is_open_to(caller));
-        let but = |closed: &[Service]| Service::ALL.map(|service| !closed.contains(&service));
-        assert_eq!(open(&stranger), but(&Service::ALL[1..]));
-        let to_replicants = but(&[
+        let allowed = |caller: &Caller| Service::ALL.map(|service| service.is_allowed_for(caller));
+        let all_except =
+            |denied: &[Service]| Service::ALL.map(|service| !denied.contains(&service));
+        assert_eq!(allowed(&unauthenticated), all_except(&Service::ALL[1..]));
+        let allowed_for_replicants = all_except(&[
             Service::Admission,
             Service::Raft,
-            Service::Carried,
+            Service::Relayed,
             Service::Shard,
         ]);
-        assert_eq!(open(&node(Roles::Replicant)), to_replicants);
-        assert_eq!(open(&node(Roles::Core)), but(&[Service::Admission]));
-        assert_eq!(open(&node(Roles::Both)), but(&[Service::Admission]));
+        assert_eq!(allowed(&node(Roles::Replicant)), allowed_for_replicants);
+        assert_eq!(
+            allowed(&node(Roles::Core)),
+            all_except(&[Service::Admission])
+        );
+        assert_eq!(
+            allowed(&node(Roles::Both)),
+            all_except(&[Service::Admission])
+        );
     }
 }

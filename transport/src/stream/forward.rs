@@ -1,4 +1,5 @@
-//! Who carries the messages of clients between nodes.
+//! The interface between the transport and the broker for MQTT messages that other nodes forward to
+//! this one.
 
 use std::sync::Arc;
 
@@ -11,64 +12,66 @@ use quorate_model::session::client_id::ClientId;
 use crate::endpoint::Transport;
 use crate::rpc::service::{KnownPeer, Service};
 use crate::stream::one_way::OneWayReceiver;
-use crate::stream::relay::carried_from;
+use crate::stream::relay::read_origin;
 
-/// How a flow has come.
+/// The path by which a stream reached this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamRoute {
     Direct,
-    /// Its sender does not reach this node.
-    ByCore,
+    /// Relayed by a core, because the sender cannot reach this node.
+    Relayed,
 }
 
-/// A node's part in the messages between nodes, for all of its lives.
+/// The broker's side of message forwarding between nodes. One handler serves all incarnations of a
+/// node.
 pub trait ForwardHandler: Send + Sync + 'static {
-    /// From now on this node has that end of the network, and no other.
-    fn begin(&self, transport: &Transport);
+    /// Makes the handler use `transport`, replacing any previous one.
+    fn set_transport(&self, transport: &Transport);
 
-    /// Takes in what a node sends; returns when that is over.
+    /// Consumes a stream of messages sent by `from`. Completes when the stream ends.
     fn receive(
         &self,
         from: Origin,
-        way: StreamRoute,
-        flow: OneWayReceiver,
+        route: StreamRoute,
+        stream: OneWayReceiver,
     ) -> BoxFuture<'static, ()>;
 
-    /// What is to be said of those clients that this node serves.
-    fn describe(&self, clients: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>>;
+    /// Reports on those of `clients` that this node serves.
+    fn describe_clients(&self, clients: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>>;
 }
 
-/// Has the courier take in a flow that was opened to this node, or carried here.
-pub async fn hand_over(
-    courier: Arc<dyn ForwardHandler>,
+/// Passes an incoming stream, direct or relayed, to `handler` together with its original sender.
+/// Streams for other services are dropped.
+pub async fn dispatch_forwarded(
+    handler: Arc<dyn ForwardHandler>,
     peer: KnownPeer,
     service: Service,
-    mut flow: OneWayReceiver,
+    mut stream: OneWayReceiver,
 ) {
-    let from = match service {
-        Service::Messages => Some((peer.life(), StreamRoute::Direct)),
-        Service::Carried => carried_from(&mut flow)
+    let source = match service {
+        Service::Messages => Some((peer.origin(), StreamRoute::Direct)),
+        Service::Relayed => read_origin(&mut stream)
             .await
-            .map(|from| (from, StreamRoute::ByCore)),
+            .map(|from| (from, StreamRoute::Relayed)),
         _ => None,
     };
-    if let Some((from, way)) = from {
-        courier.receive(from, way, flow).await;
+    if let Some((from, route)) = source {
+        handler.receive(from, route, stream).await;
     }
 }
 
-/// Sends nothing, and takes nothing.
+/// A handler that drops incoming streams and reports no clients.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoForwarding;
 
 impl ForwardHandler for NoForwarding {
-    fn begin(&self, _: &Transport) {}
+    fn set_transport(&self, _: &Transport) {}
 
     fn receive(&self, _: Origin, _: StreamRoute, _: OneWayReceiver) -> BoxFuture<'static, ()> {
         std::future::ready(()).boxed()
     }
 
-    fn describe(&self, _: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
+    fn describe_clients(&self, _: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
         std::future::ready(Vec::new()).boxed()
     }
 }

@@ -1,49 +1,49 @@
-//! Frames one way, in order: for what a node sends faster than it could ask.
+//! Ordered one-way streams of frames, for traffic that is too frequent for request/response calls.
 //!
 //! ```text
-//! send ─ one buffer ══ stream ══ chunks ─ receive
+//! send ─ batch buffer ══ QUIC stream ══ chunks ─ receive
 //! ```
 //!
-//! Nothing is answered, so nothing has to be remembered for an answer. A receiver
-//! that does not read holds the sender up, by the window of the stream.
+//! There are no responses, so the sender keeps no state per frame. A receiver that stops reading
+//! applies backpressure through QUIC flow control.
 
 use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream};
 use quorate_model::ids::NodeId;
 
-use crate::rpc::frame::{FrameError, FrameKind, FrameReader, FrameRef, Preface, gather};
+use crate::rpc::frame::{FrameError, FrameKind, FrameReader, FrameRef, Preface, encode_frames};
 use crate::rpc::link::LinkError;
-use crate::rpc::server::Host;
+use crate::rpc::server::StreamServer;
 
-/// Chunks that are taken from the stream at once; one is a packet's worth.
-const CHUNKS: usize = 64;
+/// Maximum number of chunks per read. A chunk holds about one packet's data.
+const MAX_CHUNKS_PER_READ: usize = 64;
 
-/// The sending end of a flow.
+/// The sending end of a one-way stream.
 #[derive(Debug)]
 pub struct OneWaySender {
     to: NodeId,
     quic: Connection,
-    /// None once a write was given up half-way: what follows could not be read.
+    /// `None` after a failed or cancelled write, which may have left a partial frame on the stream.
     stream: Option<SendStream>,
-    limit: usize,
-    next: u64,
+    max_frame_bytes: usize,
+    next_sequence: u64,
 }
 
-/// The receiving end of a flow.
+/// The receiving end of a one-way stream.
 pub struct OneWayReceiver {
-    host: Host,
+    server: StreamServer,
     stream: RecvStream,
     reader: FrameReader,
-    next: u64,
+    next_sequence: u64,
 }
 
-/// A flow that ended without having been finished. What came before is whole.
+/// Why a stream ended before the sender finished it. The frames received earlier are intact.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OneWayError {
-    #[error("the sender is gone: {0}")]
-    Cut(String),
-    #[error("the sender broke the protocol: {0}")]
-    Broken(String),
+    #[error("the stream was interrupted: {0}")]
+    Interrupted(String),
+    #[error("the sender violated the protocol: {0}")]
+    ProtocolViolation(String),
 }
 
 impl OneWaySender {
@@ -51,50 +51,52 @@ impl OneWaySender {
         to: NodeId,
         quic: Connection,
         preface: Preface,
-        limit: usize,
+        max_frame_bytes: usize,
     ) -> Result<Self, LinkError> {
-        let mut flow = Self {
+        let mut sender = Self {
             to,
             quic,
             stream: None,
-            limit,
-            next: 0,
+            max_frame_bytes,
+            next_sequence: 0,
         };
-        let opened = flow.quic.open_uni().await;
-        let mut stream = opened.map_err(|error| flow.failed(&error))?;
-        let written = stream.write_all(&preface.encode()).await;
-        written.map_err(|error| flow.failed(&error))?;
-        flow.stream = Some(stream);
-        Ok(flow)
+        let open_result = sender.quic.open_uni().await;
+        let mut stream = open_result.map_err(|error| sender.link_error(&error))?;
+        let write_result = stream.write_all(&preface.encode()).await;
+        write_result.map_err(|error| sender.link_error(&error))?;
+        sender.stream = Some(stream);
+        Ok(sender)
     }
 
-    /// Sends all of them in one go. They are on their way when this returns; after
-    /// an error, or when the future was dropped, the flow is over and it is unknown
-    /// how many arrived.
+    /// Writes `bodies` as one batch of frames. Returns once QUIC has buffered them.
+    ///
+    /// If the write fails or the future is dropped, the stream becomes unusable and it is unknown
+    /// how many frames arrived.
     pub async fn send(&mut self, bodies: &[Bytes]) -> Result<(), LinkError> {
-        let (to, limit) = (self.to, self.limit);
+        let (to, limit) = (self.to, self.max_frame_bytes);
         if let Some(body) = bodies.iter().find(|body| body.len() > limit) {
             let bytes = body.len();
             return Err(LinkError::TooLarge { to, bytes, limit });
         }
         let mut stream = self.take_stream()?;
-        let first = self.next;
-        self.next += bodies.len() as u64;
-        let frames = (first..).zip(bodies).map(|(call, body)| FrameRef {
+        let first_sequence = self.next_sequence;
+        self.next_sequence += bodies.len() as u64;
+        let frames = (first_sequence..).zip(bodies).map(|(id, body)| FrameRef {
             kind: FrameKind::OneWay,
-            call,
+            id,
             body,
         });
         let mut chunks = Vec::new();
-        gather(frames, &mut chunks);
-        let written = stream.write_all_chunks(&mut chunks).await;
-        written.map_err(|error| self.failed(&error))?;
+        encode_frames(frames, &mut chunks);
+        let write_result = stream.write_all_chunks(&mut chunks).await;
+        write_result.map_err(|error| self.link_error(&error))?;
         self.stream = Some(stream);
         Ok(())
     }
 
-    /// Returns when nobody takes the flow any more: for a sender that has nothing to send.
-    pub fn lost(&self) -> impl Future<Output = ()> + Send + 'static {
+    /// Completes when the receiver stops reading or the connection is lost. Lets an idle sender
+    /// detect that the stream has ended.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
         let stopped = self.stream.as_ref().map(SendStream::stopped);
         async move {
             if let Some(stopped) = stopped {
@@ -103,24 +105,25 @@ impl OneWaySender {
         }
     }
 
-    /// Ends the flow, and returns when the other side's machine has all of it.
+    /// Finishes the stream and waits until the peer's QUIC stack has acknowledged all data.
     pub async fn finish(mut self) -> Result<(), LinkError> {
         let mut stream = self.take_stream()?;
-        stream.finish().map_err(|error| self.failed(&error))?;
+        stream.finish().map_err(|error| self.link_error(&error))?;
         match stream.stopped().await {
             Ok(None) => Ok(()),
-            Ok(Some(_)) => Err(self.failed(&"the other side does not take the flow")),
-            Err(error) => Err(self.failed(&error)),
+            Ok(Some(_)) => Err(self.link_error(&"the receiver stopped the stream")),
+            Err(error) => Err(self.link_error(&error)),
         }
     }
 
     fn take_stream(&mut self) -> Result<SendStream, LinkError> {
         let stream = self.stream.take();
-        stream.ok_or_else(|| self.failed(&"the flow is over"))
+        stream.ok_or_else(|| self.link_error(&"the stream is closed"))
     }
 
-    /// Why a connection ended says more than that it did.
-    fn failed(&self, error: &impl ToString) -> LinkError {
+    /// Converts a stream error, preferring the connection's close reason, which is more
+    /// informative.
+    fn link_error(&self, error: &impl ToString) -> LinkError {
         let reason = self.quic.close_reason();
         LinkError::Unreachable {
             to: self.to,
@@ -130,73 +133,74 @@ impl OneWaySender {
 }
 
 impl OneWayReceiver {
-    pub(crate) fn new(host: Host, stream: RecvStream) -> Self {
+    pub(crate) fn new(server: StreamServer, stream: RecvStream) -> Self {
         Self {
-            reader: FrameReader::new(FrameKind::OneWay, host.flow_limit),
-            host,
+            reader: FrameReader::new(FrameKind::OneWay, server.max_one_way_frame_bytes),
+            server,
             stream,
-            next: 0,
+            next_sequence: 0,
         }
     }
 
-    /// Waits for frames and appends all that are whole, in the order in which
-    /// they were sent. None come after 0, the orderly end. Dropping the future
-    /// loses nothing.
+    /// Waits for at least one frame, appends all complete frames to `bodies` in order and returns
+    /// their number. Returns 0 once the sender has finished the stream. Cancel-safe.
     pub async fn receive(&mut self, bodies: &mut Vec<Bytes>) -> Result<usize, OneWayError> {
-        let had = bodies.len();
+        let initial_len = bodies.len();
         loop {
-            while let Some(body) = self.take_whole()? {
+            while let Some(body) = self.next_buffered_body()? {
                 bodies.push(body);
             }
-            if bodies.len() > had || !self.read().await? {
-                return Ok(bodies.len() - had);
+            if bodies.len() > initial_len || !self.read_more().await? {
+                return Ok(bodies.len() - initial_len);
             }
         }
     }
 
-    /// Waits for the next frame alone; none comes after the orderly end.
+    /// Waits for a single frame. Returns `None` once the sender has finished the stream.
     pub(crate) async fn receive_one(&mut self) -> Result<Option<Bytes>, OneWayError> {
         loop {
-            let body = self.take_whole()?;
-            if body.is_some() || !self.read().await? {
+            let body = self.next_buffered_body()?;
+            if body.is_some() || !self.read_more().await? {
                 return Ok(body);
             }
         }
     }
 
-    /// Says whether there is anything more.
-    async fn read(&mut self) -> Result<bool, OneWayError> {
-        let mut chunks = [const { Bytes::new() }; CHUNKS];
-        let read = self.stream.read_chunks(&mut chunks).await;
-        let read = read.map_err(|error| OneWayError::Cut(error.to_string()))?;
-        let Some(read) = read else {
+    /// Reads more chunks from the stream. Returns `false` if it has ended cleanly.
+    async fn read_more(&mut self) -> Result<bool, OneWayError> {
+        let mut chunks = [const { Bytes::new() }; MAX_CHUNKS_PER_READ];
+        let result = self.stream.read_chunks(&mut chunks).await;
+        let chunk_count = result.map_err(|error| OneWayError::Interrupted(error.to_string()))?;
+        let Some(chunk_count) = chunk_count else {
             return match self.reader.is_empty() {
                 true => Ok(false),
-                false => Err(OneWayError::Cut(String::from("it ended within a frame"))),
+                false => Err(OneWayError::Interrupted(String::from(
+                    "it ended in the middle of a frame",
+                ))),
             };
         };
-        for chunk in chunks.into_iter().take(read) {
+        for chunk in chunks.into_iter().take(chunk_count) {
             self.reader.push(chunk);
         }
         Ok(true)
     }
 
-    fn take_whole(&mut self) -> Result<Option<Bytes>, OneWayError> {
-        let frame = match self.reader.next() {
+    fn next_buffered_body(&mut self) -> Result<Option<Bytes>, OneWayError> {
+        let frame = match self.reader.next_frame() {
             Ok(Some(frame)) => frame,
             Ok(None) => return Ok(None),
-            Err(error) => return Err(self.broken(&error)),
+            Err(error) => return Err(self.close_on_violation(&error)),
         };
-        if frame.call != self.next {
-            let (expected, found) = (self.next, frame.call);
-            return Err(self.broken(&FrameError::OutOfOrder { expected, found }));
+        if frame.id != self.next_sequence {
+            let (expected, found) = (self.next_sequence, frame.id);
+            return Err(self.close_on_violation(&FrameError::OutOfOrder { expected, found }));
         }
-        self.next += 1;
+        self.next_sequence += 1;
         Ok(Some(frame.body))
     }
 
-    fn broken(&self, error: &FrameError) -> OneWayError {
-        self.host.line.end_broken(error);
-        OneWayError::Broken(error.to_string())
+    fn close_on_violation(&self, error: &FrameError) -> OneWayError {
+        self.server.context.close_on_violation(error);
+        OneWayError::ProtocolViolation(error.to_string())
     }
 }

@@ -1,12 +1,11 @@
-//! A way between two nodes that do not reach each other: a core that reaches both carries
-//! what one has for the other.
+//! Relays a one-way stream through a core, for two nodes that cannot reach each other directly.
 //!
 //! ```text
-//! a ── Detour: "for b" ──> core ── Carried: "from a" ──> b
+//! a ── Service::Relay, "to b" ──> core ── Service::Relayed, "from a" ──> b
 //! ```
 //!
-//! The first frame of each flow says that, and all others pass as they are. Whoever ends one
-//! half ends the other.
+//! The first frame of each hop names the destination or the origin; all other frames pass through
+//! unchanged. When either hop ends, the core ends the other.
 
 use std::time::Duration;
 
@@ -18,44 +17,48 @@ use crate::rpc::link::LinkError;
 use crate::rpc::service::{KnownPeer, Service};
 use crate::stream::one_way::{OneWayReceiver, OneWaySender};
 
-/// How long the other half may take to come about.
-const ONWARD: Duration = Duration::from_secs(1);
+/// Timeout for opening the second hop, from the core to the destination.
+const SECOND_HOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Transport {
-    /// A flow to `to` by way of the core `by`. It may be lost at once: nobody knows yet
-    /// whether the core reaches the node.
-    pub async fn open_detour(
+    /// Opens a one-way stream to `to` through the core `via`. Success does not mean that the core
+    /// can reach `to`; if it cannot, the stream closes shortly afterwards.
+    pub async fn open_relayed(
         &self,
-        by: NodeId,
+        via: NodeId,
         to: NodeId,
         timeout: Duration,
     ) -> Result<OneWaySender, LinkError> {
-        let mut flow = self.open_flow(by, Service::Detour, timeout).await?;
-        let address = Bytes::copy_from_slice(&to.get().to_le_bytes());
-        flow.send(&[address]).await?;
-        Ok(flow)
+        let mut stream = self.open_one_way(via, Service::Relay, timeout).await?;
+        let destination = Bytes::copy_from_slice(&to.get().to_le_bytes());
+        stream.send(&[destination]).await?;
+        Ok(stream)
     }
 
-    /// A core's part: carries what a node has for another one, until either has enough.
-    pub async fn carry(self, from: KnownPeer, mut flow: OneWayReceiver) {
-        let Ok(Some(address)) = flow.receive_one().await else {
+    /// Runs on a core: copies the frames of `incoming` to the destination named in its first frame,
+    /// until either hop ends.
+    pub async fn relay(self, from: KnownPeer, mut incoming: OneWayReceiver) {
+        let Ok(Some(destination)) = incoming.receive_one().await else {
             return;
         };
-        let Ok(to) = address[..].try_into().map(u64::from_le_bytes) else {
-            return tracing::debug!(node = %from.node, "a detour leads nowhere");
+        let Ok(to) = destination[..].try_into().map(u64::from_le_bytes) else {
+            return tracing::debug!(node = %from.node, "relay request has a malformed destination");
         };
         let to = NodeId::new(to);
-        let mut onward = match self.open_flow(to, Service::Carried, ONWARD).await {
-            Ok(onward) => onward,
-            Err(error) => return tracing::debug!(%error, "a detour ends here"),
+        let mut outgoing = match self
+            .open_one_way(to, Service::Relayed, SECOND_HOP_TIMEOUT)
+            .await
+        {
+            Ok(outgoing) => outgoing,
+            Err(error) => return tracing::debug!(%error, "cannot reach the relay destination"),
         };
-        let mut frames = vec![sender(&from)];
-        let mut lost = std::pin::pin!(onward.lost());
-        while onward.send(&frames).await.is_ok() {
+        let mut frames = vec![encode_origin(&from)];
+        let mut outgoing_closed = std::pin::pin!(outgoing.closed());
+        while outgoing.send(&frames).await.is_ok() {
             frames.clear();
             let received = tokio::select! {
-                received = flow.receive(&mut frames) => received,
-                () = &mut lost => return,
+                received = incoming.receive(&mut frames) => received,
+                () = &mut outgoing_closed => return,
             };
             if !matches!(received, Ok(1..)) {
                 return;
@@ -64,15 +67,15 @@ impl Transport {
     }
 }
 
-fn sender(from: &KnownPeer) -> Bytes {
+fn encode_origin(from: &KnownPeer) -> Bytes {
     let (node, incarnation) = (from.node.get(), from.incarnation.get());
     let bytes = [node.to_le_bytes(), incarnation.to_le_bytes()];
     Bytes::copy_from_slice(bytes.as_flattened())
 }
 
-/// Whose flow it is that a core has carried here.
-pub(crate) async fn carried_from(flow: &mut OneWayReceiver) -> Option<Origin> {
-    let frame = flow.receive_one().await.ok()??;
+/// Reads the first frame of a relayed stream, which identifies the original sender.
+pub(crate) async fn read_origin(stream: &mut OneWayReceiver) -> Option<Origin> {
+    let frame = stream.receive_one().await.ok()??;
     let (node, incarnation) = frame.split_at_checked(size_of::<u64>())?;
     Some(Origin {
         node: NodeId::new(u64::from_le_bytes(node.try_into().ok()?)),

@@ -1,4 +1,5 @@
-//! Calls between nodes that get along.
+//! RPCs between mutually trusted nodes over loopback: message sizes, addressing, reconnection and
+//! access control.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -11,79 +12,81 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_transport::{LinkError, Service};
 
-use crate::support::{Blueprint, PATIENCE, SECOND, authority, name, test_config};
+use crate::support::{HANG_TIMEOUT, NodeBuilder, SECOND, new_ca, node_name, test_config};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_goes_both_ways_over_a_connection_that_one_side_made() {
-    let authority = authority(1);
-    let (one, two) = (
-        Blueprint::new(1, &authority).start(),
-        Blueprint::new(2, &authority).start(),
+async fn one_connection_carries_calls_in_both_directions() {
+    let ca = new_ca(1);
+    let (node1, node2) = (
+        NodeBuilder::new(1, &ca).start(),
+        NodeBuilder::new(2, &ca).start(),
     );
-    one.knows(&two);
-    let answer = one.call(&two, Service::Raft, 5).await;
-    assert_eq!(answer.as_deref(), Ok("node1@127.0.0.1 Raft 5"));
-    // Nobody told node 2 where node 1 is; it said so itself.
-    let answer = two.call(&one, Service::Control, 0).await;
-    assert_eq!(answer.as_deref(), Ok("node2@127.0.0.1 Control 0"));
+    node1.add_peer(&node2);
+    let response = node1.call(&node2, Service::Raft, 5).await;
+    assert_eq!(response.as_deref(), Ok("node1@127.0.0.1 Raft 5"));
+    // Node 2 was never given node 1's address; it learnt about node 1 from the handshake.
+    let response = node2.call(&node1, Service::Control, 0).await;
+    assert_eq!(response.as_deref(), Ok("node2@127.0.0.1 Control 0"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_of_any_size_and_many_at_once() {
-    let authority = authority(1);
-    let (one, two) = (
-        Blueprint::new(1, &authority).start(),
-        Blueprint::new(2, &authority).start(),
+async fn calls_of_any_size_and_concurrency_succeed_up_to_the_size_limit() {
+    let ca = new_ca(1);
+    let (node1, node2) = (
+        NodeBuilder::new(1, &ca).start(),
+        NodeBuilder::new(2, &ca).start(),
     );
-    one.knows(&two);
+    node1.add_peer(&node2);
     for size in [0, 1, 4_096, 16_384, 16_385, 1 << 20, 20 << 20] {
         let mut request = vec![b'<'; size];
         request
             .iter_mut()
             .skip(1)
             .enumerate()
-            .for_each(|(at, byte)| *byte = at as u8);
+            .for_each(|(index, byte)| *byte = index as u8);
         let request = Bytes::from(request);
-        let call = one
+        let call = node1
             .transport
-            .call(two.id, Service::Raft, request.clone(), PATIENCE);
-        let answer = call.await.unwrap();
-        assert!(size == 0 || answer == request, "{size}");
+            .call(node2.id, Service::Raft, request.clone(), HANG_TIMEOUT);
+        let response = call.await.unwrap();
+        assert!(size == 0 || response == request, "{size}");
     }
     let calls = (0..5_000).map(|number: u32| {
         let request = Bytes::from([b"<", &number.to_be_bytes()[..]].concat());
-        let one = &one;
-        let to = two.id;
+        let node1 = &node1;
+        let to = node2.id;
         async move {
-            let call = one
+            let call = node1
                 .transport
-                .call(to, Service::Raft, request.clone(), PATIENCE);
+                .call(to, Service::Raft, request.clone(), HANG_TIMEOUT);
             assert_eq!(call.await.unwrap(), request);
         }
     });
     futures::future::join_all(calls).await;
     let too_large = Bytes::from(vec![0; (24 << 20) + 1]);
-    let call = one.transport.call(two.id, Service::Raft, too_large, SECOND);
+    let call = node1
+        .transport
+        .call(node2.id, Service::Raft, too_large, SECOND);
     assert!(matches!(call.await, Err(LinkError::TooLarge { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_node_is_reached_again_at_its_old_and_at_its_new_address() {
-    let authority = authority(1);
-    let one = Blueprint::new(1, &authority).start();
-    let two = Blueprint {
+async fn restarted_node_is_reachable_at_its_old_or_a_new_address() {
+    let ca = new_ca(1);
+    let node1 = NodeBuilder::new(1, &ca).start();
+    let node2 = NodeBuilder {
         socket: Some(UdpSocket::bind(("127.0.0.1", free_port())).unwrap()),
-        ..Blueprint::new(2, &authority)
+        ..NodeBuilder::new(2, &ca)
     }
     .start();
-    one.knows(&two);
-    one.call(&two, Service::Raft, 1).await.unwrap();
-    let (address, key) = (two.address.clone(), two.key.clone());
-    two.transport.shutdown(SECOND).await;
-    drop(two);
-    let deadline = Instant::now() + PATIENCE;
+    node1.add_peer(&node2);
+    node1.call(&node2, Service::Raft, 1).await.unwrap();
+    let (address, key) = (node2.address.clone(), node2.key.clone());
+    node2.transport.shutdown(SECOND).await;
+    drop(node2);
+    let deadline = Instant::now() + HANG_TIMEOUT;
     let error = loop {
-        let call = one
+        let call = node1
             .transport
             .call(NodeId::new(2), Service::Raft, Bytes::new(), SECOND);
         match call.await {
@@ -98,163 +101,164 @@ async fn a_restarted_node_is_reached_again_at_its_old_and_at_its_new_address() {
     );
 
     let socket = loop {
-        // The endpoint lets go of its socket a moment after its last task.
+        // The endpoint releases its socket shortly after its last task ends.
         match UdpSocket::bind(&address) {
             Ok(socket) => break socket,
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
         tokio::time::sleep(SECOND / 100).await;
     };
-    let two = Blueprint {
+    let node2 = NodeBuilder {
         incarnation: 2,
         socket: Some(socket),
         key: Some(key.clone()),
-        ..Blueprint::new(2, &authority)
+        ..NodeBuilder::new(2, &ca)
     }
     .start();
-    // Between two attempts a call is told why the last one failed.
-    while let Err(error) = one.call(&two, Service::Raft, 1).await {
+    // Until the next dial attempt, calls fail with the previous attempt's error.
+    while let Err(error) = node1.call(&node2, Service::Raft, 1).await {
         assert!(Instant::now() < deadline, "{error}");
         tokio::time::sleep(SECOND / 20).await;
     }
-    two.transport.shutdown(SECOND).await;
+    node2.transport.shutdown(SECOND).await;
 
-    let moved = Blueprint {
+    let moved = NodeBuilder {
         incarnation: 3,
         key: Some(key),
-        ..Blueprint::new(2, &authority)
+        ..NodeBuilder::new(2, &ca)
     }
     .start();
     assert_ne!(moved.address, address);
-    moved.knows(&one);
-    moved.call(&one, Service::Raft, 1).await.unwrap();
-    one.call(&moved, Service::Raft, 1).await.unwrap();
+    moved.add_peer(&node1);
+    moved.call(&node1, Service::Raft, 1).await.unwrap();
+    node1.call(&moved, Service::Raft, 1).await.unwrap();
     assert_eq!(
-        one.directory.entry(moved.id).unwrap().addresses,
+        node1.directory.entry(moved.id).unwrap().addresses,
         std::slice::from_ref(&moved.address)
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_test_can_put_a_proxy_in_between_and_addresses_are_tried_in_turn() {
-    let authority = authority(1);
-    let two = Blueprint::new(2, &authority).start();
+async fn dial_override_is_used_and_bad_addresses_are_skipped() {
+    let ca = new_ca(1);
+    let node2 = NodeBuilder::new(2, &ca).start();
     let mut config = test_config();
-    config.dial.insert(name(2), two.address.clone());
-    let one = Blueprint {
+    config
+        .dial_overrides
+        .insert(node_name(2), node2.address.clone());
+    let node1 = NodeBuilder {
         config,
-        ..Blueprint::new(1, &authority)
+        ..NodeBuilder::new(1, &ca)
     }
     .start();
-    one.knows_at(&two, "192.0.2.1:1");
-    one.call(&two, Service::Raft, 1).await.unwrap();
+    node1.add_peer_at(&node2, "192.0.2.1:1");
+    node1.call(&node2, Service::Raft, 1).await.unwrap();
 
-    let three = Blueprint::new(3, &authority).start();
+    let node3 = NodeBuilder::new(3, &ca).start();
     let addresses = vec![
         "127.0.0.1:1".to_owned(),
         "no such host:7".to_owned(),
-        two.address.clone(),
+        node2.address.clone(),
     ];
-    three
+    node3
         .directory
-        .set_member(two.id, name(2), addresses, Incarnation::new(0));
-    three.call(&two, Service::Raft, 1).await.unwrap();
+        .set_member(node2.id, node_name(2), addresses, Incarnation::new(0));
+    node3.call(&node2, Service::Raft, 1).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn over_ipv6() {
-    let authority = authority(1);
+async fn call_succeeds_over_ipv6() {
+    let ca = new_ca(1);
     let start = |id| {
         let Ok(socket) = UdpSocket::bind("[::1]:0") else {
             return None;
         };
         let socket = Some(socket);
         Some(
-            Blueprint {
+            NodeBuilder {
                 socket,
-                ..Blueprint::new(id, &authority)
+                ..NodeBuilder::new(id, &ca)
             }
             .start(),
         )
     };
-    let (Some(one), Some(two)) = (start(1), start(2)) else {
-        // No IPv6 on this machine: that has to be seen in the output.
+    let (Some(node1), Some(node2)) = (start(1), start(2)) else {
+        // Fail rather than skip, so that missing IPv6 support is visible in the output.
         panic!("IPv6 loopback is not available");
     };
-    one.knows(&two);
-    one.call(&two, Service::Raft, 1).await.unwrap();
+    node1.add_peer(&node2);
+    node1.call(&node2, Service::Raft, 1).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replicant_opens_control_streams_and_no_raft_streams() {
-    let authority = authority(1);
-    let core = Blueprint::new(1, &authority).start();
-    let replicant = Blueprint {
+async fn replicant_may_call_control_but_not_raft() {
+    let ca = new_ca(1);
+    let core = NodeBuilder::new(1, &ca).start();
+    let replicant = NodeBuilder {
         roles: Roles::Replicant,
-        ..Blueprint::new(2, &authority)
+        ..NodeBuilder::new(2, &ca)
     }
     .start();
-    replicant.knows(&core);
-    let answer = replicant.call(&core, Service::Control, 0).await;
-    assert_eq!(answer.as_deref(), Ok("node2@127.0.0.1 Control 0"));
-    let refused = replicant.call(&core, Service::Raft, 0).await.unwrap_err();
+    replicant.add_peer(&core);
+    let response = replicant.call(&core, Service::Control, 0).await;
+    assert_eq!(response.as_deref(), Ok("node2@127.0.0.1 Control 0"));
+    let error = replicant.call(&core, Service::Raft, 0).await.unwrap_err();
     assert!(
-        refused
-            .to_string()
-            .contains("Raft is not open to this node"),
-        "{refused}"
+        error.to_string().contains("Raft is not open to this node"),
+        "{error}"
     );
 }
 
-/// Carries datagrams between whoever sends to it and `to`, until it is told to lose them.
-fn relay(to: &str) -> (String, Arc<AtomicBool>) {
+/// Starts a UDP proxy to `to`. Returns its address and a flag that makes it stop forwarding.
+fn start_udp_proxy(to: &str) -> (String, Arc<AtomicBool>) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
     let to: SocketAddr = to.parse().unwrap();
-    let is_dark = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&is_dark);
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    let should_stop = Arc::clone(&is_stopped);
     std::thread::spawn(move || {
         let (mut caller, mut datagram) = (None, [0; 4_096]);
-        while !told.load(Ordering::Relaxed) {
+        while !should_stop.load(Ordering::Relaxed) {
             let (bytes, from) = socket.recv_from(&mut datagram).unwrap();
             if from != to {
                 caller = Some(from);
             }
-            let next = if from == to { caller.unwrap() } else { to };
-            socket.send_to(&datagram[..bytes], next).unwrap();
+            let destination = if from == to { caller.unwrap() } else { to };
+            socket.send_to(&datagram[..bytes], destination).unwrap();
         }
     });
-    (address, is_dark)
+    (address, is_stopped)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_does_not_wait_for_a_connection_that_fell_silent() {
-    let authority = authority(1);
+async fn call_on_a_silent_connection_fails_before_its_timeout() {
+    let ca = new_ca(1);
     let mut config = test_config();
-    config.timing.idle = 600 * SECOND;
-    let one = Blueprint {
+    config.timing.idle_timeout = 600 * SECOND;
+    let node1 = NodeBuilder {
         config: config.clone(),
-        ..Blueprint::new(1, &authority)
+        ..NodeBuilder::new(1, &ca)
     }
     .start();
-    let (way, is_dark) = relay(&one.address);
-    config.dial.insert(name(1), way);
-    let two = Blueprint {
+    let (proxy_address, is_stopped) = start_udp_proxy(&node1.address);
+    config.dial_overrides.insert(node_name(1), proxy_address);
+    let node2 = NodeBuilder {
         config,
-        ..Blueprint::new(2, &authority)
+        ..NodeBuilder::new(2, &ca)
     }
     .start();
-    two.knows(&one);
-    two.call(&one, Service::Raft, 1).await.unwrap();
-    is_dark.store(true, Ordering::Relaxed);
-    // What it waited for may have been done. Whoever asks decides whether to ask again.
-    let call = one
+    node2.add_peer(&node1);
+    node2.call(&node1, Service::Raft, 1).await.unwrap();
+    is_stopped.store(true, Ordering::Relaxed);
+    // The request may have been served, so the transport fails the call and leaves retrying to the
+    // caller.
+    let call = node1
         .transport
-        .call(two.id, Service::Raft, Bytes::new(), 300 * SECOND);
+        .call(node2.id, Service::Raft, Bytes::new(), 300 * SECOND);
     let error = call.await;
     assert!(
         matches!(error, Err(LinkError::Unreachable { .. })),
         "{error:?}"
     );
-    one.call(&two, Service::Raft, 1).await.unwrap();
+    node1.call(&node2, Service::Raft, 1).await.unwrap();
 }

@@ -8,20 +8,21 @@ use quorate_transport::{Caller, Serve, Service};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::support::{Blueprint, SECOND, authority};
+use crate::support::{NodeBuilder, SECOND, new_ca};
 
 /// Answers empty requests and hangs on all others. Counts the handlers that hang.
-struct Hanging(watch::Sender<usize>);
+struct HangingHandler(watch::Sender<usize>);
 
-struct Running(watch::Sender<usize>);
+/// Decrements the count of running handlers when dropped.
+struct RunningGuard(watch::Sender<usize>);
 
-impl Drop for Running {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.0.send_modify(|count| *count -= 1);
     }
 }
 
-impl Serve for Hanging {
+impl Serve for HangingHandler {
     fn serve(&self, _: Caller, _: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         let count = self.0.clone();
         Box::pin(async move {
@@ -29,7 +30,7 @@ impl Serve for Hanging {
                 return request;
             }
             count.send_modify(|count| *count += 1);
-            let _running = Running(count);
+            let _running = RunningGuard(count);
             std::future::pending().await
         })
     }
@@ -37,12 +38,12 @@ impl Serve for Hanging {
 
 /// Starts `calls` calls and abandons all of them once `started` handlers run.
 async fn abandon(calls: usize, started: usize, request_bytes: usize) {
-    let authority = authority(1);
+    let ca = new_ca(1);
     let (count, mut running) = watch::channel(0);
-    let mut server = Blueprint::new(2, &authority);
-    server.serve = Arc::new(Hanging(count));
-    let (client, server) = (Blueprint::new(1, &authority).start(), server.start());
-    client.knows(&server);
+    let mut server = NodeBuilder::new(2, &ca);
+    server.handler = Arc::new(HangingHandler(count));
+    let (client, server) = (NodeBuilder::new(1, &ca).start(), server.start());
+    client.add_peer(&server);
     let call = |bytes| {
         let request = Bytes::from(vec![0; bytes]);
         client

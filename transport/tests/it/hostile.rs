@@ -1,4 +1,5 @@
-//! Whoever reaches the UDP port and means harm, or has a certificate and does.
+//! Attacks on a node's UDP port: garbage, connection floods and protocol violations. None of them
+//! may disrupt traffic between members.
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -11,113 +12,118 @@ use quorate_transport::{
 };
 use tokio::sync::Notify;
 
-use crate::support::{Blueprint, Node, PATIENCE, SECOND, authority, test_config};
+use crate::support::{HANG_TIMEOUT, Node, NodeBuilder, SECOND, new_ca, test_config};
 
-/// Two nodes that talk while something is done to the first.
+/// A node under attack, and a peer that must still be able to call it.
 struct Pair {
-    one: Node,
-    two: Node,
+    target: Node,
+    peer: Node,
 }
 
 impl Pair {
     fn start() -> Self {
-        let authority = authority(1);
-        let one = Blueprint::new(1, &authority).start();
-        let two = Blueprint::new(2, &authority).start();
-        two.knows(&one);
-        Self { one, two }
+        let ca = new_ca(1);
+        let target = NodeBuilder::new(1, &ca).start();
+        let peer = NodeBuilder::new(2, &ca).start();
+        peer.add_peer(&target);
+        Self { target, peer }
     }
 
-    /// A stranger comes to the first.
-    async fn visit(&self) -> Result<JoinConnection, JoinConnectionError> {
-        visit(&self.one).await
+    /// Opens an unauthenticated join connection to the target.
+    async fn connect_as_joiner(&self) -> Result<JoinConnection, JoinConnectionError> {
+        connect_as_joiner(&self.target).await
     }
 
-    async fn still_talk(&self) {
-        self.two.call(&self.one, Service::Raft, 1).await.unwrap();
+    async fn assert_peer_can_call(&self) {
+        self.peer
+            .call(&self.target, Service::Raft, 1)
+            .await
+            .unwrap();
     }
 }
 
-async fn visit(node: &Node) -> Result<JoinConnection, JoinConnectionError> {
+async fn connect_as_joiner(node: &Node) -> Result<JoinConnection, JoinConnectionError> {
     let environment = Environment::system(1);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let socket = environment.runtime.wrap_udp_socket(socket).unwrap();
     let config = test_config();
     let addresses = [node.address.clone()];
-    JoinConnection::begin(&environment, &config, socket, &addresses, Trust::ProofLater).await
+    JoinConnection::connect(&environment, &config, socket, &addresses, Trust::AnyCa).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn garbage_datagrams_change_nothing() {
+async fn garbage_datagrams_are_ignored() {
     let pair = Pair::start();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut state = 1_u64;
+    let mut rng_state = 1_u64;
     for _ in 0..20_000 {
-        let datagram: Vec<u8> = (0..(state % 1400) as usize + 1)
+        let datagram: Vec<u8> = (0..(rng_state % 1400) as usize + 1)
             .map(|_| {
-                state = state
+                rng_state = rng_state
                     .wrapping_mul(6_364_136_223_846_793_005)
                     .wrapping_add(1);
-                (state >> 33) as u8
+                (rng_state >> 33) as u8
             })
             .collect();
-        // A full buffer drops it, as a network would.
-        let _ = socket.send_to(&datagram, &pair.one.address);
+        // Ignore send errors: a full buffer drops the datagram, as a network would.
+        let _ = socket.send_to(&datagram, &pair.target.address);
     }
-    pair.still_talk().await;
+    pair.assert_peer_can_call().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flood_of_handshakes_does_not_shut_the_door_to_members() {
+async fn handshake_flood_does_not_lock_out_members() {
     let pair = Pair::start();
-    let visits = (0..400).map(|_| pair.visit());
-    let visits = futures::future::join_all(visits).await;
-    assert!(visits.iter().any(Result::is_ok));
-    pair.still_talk().await;
-    drop(visits);
+    let connections = (0..400).map(|_| pair.connect_as_joiner());
+    let connections = futures::future::join_all(connections).await;
+    assert!(connections.iter().any(Result::is_ok));
+    pair.assert_peer_can_call().await;
+    drop(connections);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_who_ask_nothing_make_room_for_one_who_does() {
+async fn idle_join_connections_are_evicted_for_a_new_one() {
     let pair = Pair::start();
-    let mut silent = Vec::new();
-    for _ in 0..2 * test_config().limits.visits {
-        silent.push(pair.visit().await.unwrap());
+    let mut idle_connections = Vec::new();
+    for _ in 0..2 * test_config().limits.max_join_connections {
+        idle_connections.push(pair.connect_as_joiner().await.unwrap());
     }
-    let visit = pair.visit().await.unwrap();
-    let answer = visit.ask(Bytes::from_static(b"?"), PATIENCE).await;
-    assert_eq!(answer.unwrap(), "a stranger Admission 1");
-    drop(silent);
+    let connection = pair.connect_as_joiner().await.unwrap();
+    let response = connection
+        .call(Bytes::from_static(b"?"), HANG_TIMEOUT)
+        .await;
+    assert_eq!(response.unwrap(), "unauthenticated Admission 1");
+    drop(idle_connections);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_who_goes_on_asking_is_sent_away() {
+async fn join_connection_is_closed_after_too_many_requests() {
     let pair = Pair::start();
-    let visit = pair.visit().await.unwrap();
-    let ask = || visit.ask(Bytes::from_static(b"?"), PATIENCE);
+    let connection = pair.connect_as_joiner().await.unwrap();
+    let call = || connection.call(Bytes::from_static(b"?"), HANG_TIMEOUT);
     for _ in 0..4 {
-        assert_eq!(ask().await.unwrap(), "a stranger Admission 1");
+        assert_eq!(call().await.unwrap(), "unauthenticated Admission 1");
     }
-    let closed = ask().await.unwrap_err();
-    let JoinConnectionError::Closed(why) = &closed else {
-        panic!("{closed}");
+    let error = call().await.unwrap_err();
+    let JoinConnectionError::Closed(reason) = &error else {
+        panic!("{error}");
     };
-    assert!(why.contains("a visit is for few questions"), "{why}");
-    pair.still_talk().await;
+    assert!(reason.contains("too many requests"), "{reason}");
+    pair.assert_peer_can_call().await;
 }
 
-/// Never answers, and tells when nobody waits for the answer any more.
-struct Ponders {
+/// Never responds. Signals when a request starts and when its future is dropped.
+struct HangingHandler {
     started: Arc<Notify>,
-    given_up: Arc<Notify>,
+    cancelled: Arc<Notify>,
 }
 
-impl Serve for Ponders {
+impl Serve for HangingHandler {
     fn serve(&self, _: Caller, _: Service, _: Bytes) -> BoxFuture<'static, Bytes> {
         let started = Arc::clone(&self.started);
-        let until_dropped = Arc::clone(&self.given_up);
+        let cancelled = Arc::clone(&self.cancelled);
         async move {
-            let _told = TellsWhenDropped(until_dropped);
+            let _guard = NotifyOnDrop(cancelled);
             started.notify_one();
             std::future::pending().await
         }
@@ -125,70 +131,74 @@ impl Serve for Ponders {
     }
 }
 
-struct TellsWhenDropped(Arc<Notify>);
+struct NotifyOnDrop(Arc<Notify>);
 
-impl Drop for TellsWhenDropped {
+impl Drop for NotifyOnDrop {
     fn drop(&mut self) {
         self.0.notify_one();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_stranger_asked_ends_with_its_visit() {
-    let (authority, given_up) = (authority(1), Arc::<Notify>::default());
+async fn closing_a_join_connection_cancels_its_request() {
+    let (ca, cancelled) = (new_ca(1), Arc::<Notify>::default());
     let started = Arc::<Notify>::default();
-    let node = Blueprint {
-        serve: Arc::new(Ponders {
+    let node = NodeBuilder {
+        handler: Arc::new(HangingHandler {
             started: Arc::clone(&started),
-            given_up: Arc::clone(&given_up),
+            cancelled: Arc::clone(&cancelled),
         }),
-        ..Blueprint::new(1, &authority)
+        ..NodeBuilder::new(1, &ca)
     };
     let node = node.start();
-    let visit = visit(&node).await.unwrap();
+    let connection = connect_as_joiner(&node).await.unwrap();
     tokio::select! {
         () = started.notified() => {}
-        result = visit.ask(Bytes::from_static(b"?"), PATIENCE) => panic!("{result:?}"),
+        result = connection.call(Bytes::from_static(b"?"), HANG_TIMEOUT) => panic!("{result:?}"),
     }
-    let unanswered = visit.ask(Bytes::from_static(b"?"), SECOND / 5).await;
+    let second_result = connection.call(Bytes::from_static(b"?"), SECOND / 5).await;
     assert!(matches!(
-        unanswered,
+        second_result,
         Err(JoinConnectionError::Timeout { .. })
     ));
-    drop(visit);
-    // Below the 30 s after which the server ends every visit.
-    tokio::time::timeout(20 * SECOND, given_up.notified())
+    drop(connection);
+    // Shorter than the 30 s after which the server closes every join connection.
+    tokio::time::timeout(20 * SECOND, cancelled.notified())
         .await
-        .expect("the question goes on");
+        .expect("the request should be cancelled");
 }
 
-/// What the first node does when it gets these bytes on a stream.
-async fn closed_after(bytes: &'static [u8]) -> String {
+/// Sends `bytes` on a new stream and returns the reason with which the target closes the
+/// connection.
+async fn close_reason_after(bytes: &'static [u8]) -> String {
     let pair = Pair::start();
-    let visit = pair.visit().await;
-    let closed = visit.unwrap().misbehave(Bytes::from_static(bytes)).await;
-    pair.still_talk().await;
-    closed
+    let connection = pair.connect_as_joiner().await;
+    let reason = connection
+        .unwrap()
+        .send_raw_until_closed(Bytes::from_static(bytes))
+        .await;
+    pair.assert_peer_can_call().await;
+    reason
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frame_of_four_gigabytes_ends_the_connection() {
+async fn oversized_frame_closes_the_connection() {
     let frame = b"QRST\x01\x01\0\0\xff\xff\xff\xff\x01\0\0\0\0\0\0\0\0\0\0\0";
-    let closed = closed_after(frame).await;
+    let reason = close_reason_after(frame).await;
     assert!(
-        closed.contains("4294967295 bytes exceeds the limit"),
-        "{closed}"
+        reason.contains("4294967295 bytes exceeds the limit"),
+        "{reason}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_protocol_on_a_stream_ends_the_connection() {
-    let closed = closed_after(b"GET / HTTP/1.1\r\n\r\n").await;
-    assert!(closed.contains("none of ours"), "{closed}");
+async fn invalid_preface_closes_the_connection() {
+    let reason = close_reason_after(b"GET / HTTP/1.1\r\n\r\n").await;
+    assert!(reason.contains("invalid stream preface"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_opens_no_stream_but_the_door() {
-    let closed = closed_after(b"QRST\x01\x02\0\0").await;
-    assert!(closed.contains("Raft is not open"), "{closed}");
+async fn unauthenticated_caller_cannot_open_a_raft_stream() {
+    let reason = close_reason_after(b"QRST\x01\x02\0\0").await;
+    assert!(reason.contains("Raft is not open"), "{reason}");
 }

@@ -1,11 +1,11 @@
-//! Integration tests, linked as one binary.
+//! Integration tests of the node-to-node transport over loopback sockets, linked as one binary.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod calls;
 mod cancellation;
-mod detours;
-mod flows;
 mod hostile;
+mod one_way;
 mod refusals;
+mod relay;
 mod support;

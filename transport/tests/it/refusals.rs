@@ -1,4 +1,5 @@
-//! Who is not talked to, and what breaks nothing.
+//! Connections that must be refused or must fail, the reasons reported for them, and how a joining
+//! node verifies the server.
 
 use std::sync::Arc;
 
@@ -11,31 +12,35 @@ use quorate_transport::{
     Service, TransportConfig, Trust,
 };
 
-use crate::support::{Blueprint, Node, PATIENCE, authority, name, test_config};
+use crate::support::{HANG_TIMEOUT, Node, NodeBuilder, new_ca, node_name, test_config};
 
-/// The reason that node 2 sees, which is not as node 1 wants it.
-async fn refused(two: impl FnOnce(&mut Blueprint<'_>)) -> String {
-    let authority = authority(1);
-    let one = Blueprint::new(1, &authority).start();
-    let mut blueprint = Blueprint::new(2, &authority);
-    two(&mut blueprint);
-    let two = blueprint.start();
-    two.knows(&one);
-    let reason = two.refusal(&one).await;
-    // And the other way round.
-    let (one, other) = (Blueprint::new(3, &authority).start(), two);
-    one.knows(&other);
-    let back = one.refusal(&other).await;
-    assert!(back.contains("cannot be reached"), "{back}");
+/// Starts a node modified by `customize`, checks that connections fail in both directions, and
+/// returns the error that the modified node sees.
+async fn refusal_reason_with(customize: impl FnOnce(&mut NodeBuilder<'_>)) -> String {
+    let ca = new_ca(1);
+    let node1 = NodeBuilder::new(1, &ca).start();
+    let mut builder = NodeBuilder::new(2, &ca);
+    customize(&mut builder);
+    let node2 = builder.start();
+    node2.add_peer(&node1);
+    let reason = node2.call_error(&node1).await;
+    // A well-configured node cannot connect to the modified one either.
+    let (node3, node2) = (NodeBuilder::new(3, &ca).start(), node2);
+    node3.add_peer(&node2);
+    let reverse_reason = node3.call_error(&node2).await;
+    assert!(
+        reverse_reason.contains("cannot be reached"),
+        "{reverse_reason}"
+    );
     reason
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_protocol() {
-    let newer = |it: &mut Blueprint<'_>| {
-        it.change_hello = |hello| hello.protocols = ProtocolRange { min: 7, max: 9 };
+async fn incompatible_protocol_is_refused() {
+    let customize = |builder: &mut NodeBuilder<'_>| {
+        builder.modify_hello = |hello| hello.protocols = ProtocolRange { min: 7, max: 9 };
     };
-    let reason = refused(newer).await;
+    let reason = refusal_reason_with(customize).await;
     assert!(
         reason.contains("it refused this node: it speaks protocols 7 to 9"),
         "{reason}"
@@ -43,20 +48,20 @@ async fn another_protocol() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_cluster() {
-    let other = |it: &mut Blueprint<'_>| {
-        it.change_hello = |hello| hello.cluster = ClusterId::new(2);
+async fn node_of_another_cluster_is_refused() {
+    let customize = |builder: &mut NodeBuilder<'_>| {
+        builder.modify_hello = |hello| hello.cluster = ClusterId::new(2);
     };
-    let reason = refused(other).await;
-    assert!(reason.contains("two clusters never mix"), "{reason}");
+    let reason = refusal_reason_with(customize).await;
+    assert!(reason.contains("clusters cannot be merged"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_identity_than_the_certificates() {
-    let other = |it: &mut Blueprint<'_>| {
-        it.change_hello = |hello| hello.node = quorate_model::ids::NodeId::new(9);
+async fn identity_that_differs_from_the_certificate_is_refused() {
+    let customize = |builder: &mut NodeBuilder<'_>| {
+        builder.modify_hello = |hello| hello.node = quorate_model::ids::NodeId::new(9);
     };
-    let reason = refused(other).await;
+    let reason = refusal_reason_with(customize).await;
     assert!(
         reason.contains("its certificate is for quorate://"),
         "{reason}"
@@ -64,122 +69,131 @@ async fn another_identity_than_the_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_of_another_authority() {
-    let (ours, others) = (authority(1), authority(1));
-    let one = Blueprint::new(1, &ours).start();
-    let two = Blueprint::new(2, &others).start();
-    two.knows(&one);
-    let reason = two.refusal(&one).await;
+async fn certificate_from_another_ca_is_refused() {
+    let (our_ca, other_ca) = (new_ca(1), new_ca(1));
+    let node1 = NodeBuilder::new(1, &our_ca).start();
+    let node2 = NodeBuilder::new(2, &other_ca).start();
+    node2.add_peer(&node1);
+    let reason = node2.call_error(&node1).await;
     assert!(
-        reason.contains("not made by an authority of this cluster"),
+        reason.contains("not issued by a CA of this cluster"),
         "{reason}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_an_ended_life_and_a_wrong_address() {
-    let authority = authority(1);
-    let one = Blueprint::new(1, &authority).start();
-    let two = Blueprint::new(2, &authority).start();
-    two.knows(&one);
-    one.directory
-        .set_member(two.id, name(2), Vec::new(), Incarnation::new(5));
-    let reason = two.refusal(&one).await;
+async fn stale_incarnation_removed_node_and_wrong_address_are_refused() {
+    let ca = new_ca(1);
+    let node1 = NodeBuilder::new(1, &ca).start();
+    let node2 = NodeBuilder::new(2, &ca).start();
+    node2.add_peer(&node1);
+    node1
+        .directory
+        .set_member(node2.id, node_name(2), Vec::new(), Incarnation::new(5));
+    let reason = node2.call_error(&node1).await;
     assert!(
-        reason.contains("incarnation 1 of it has ended; incarnation 5"),
+        reason.contains("its incarnation 1 has been superseded by incarnation 5"),
         "{reason}"
     );
 
-    let three = Blueprint::new(3, &authority).start();
-    three.knows(&one);
-    one.directory.bury(three.id);
-    let reason = three.refusal(&one).await;
+    let node3 = NodeBuilder::new(3, &ca).start();
+    node3.add_peer(&node1);
+    node1.directory.mark_removed(node3.id);
+    let reason = node3.call_error(&node1).await;
     assert!(reason.contains("was removed from the cluster"), "{reason}");
 
-    let four = Blueprint::new(4, &authority).start();
-    four.knows_at(&two, &one.address);
-    let reason = four.refusal(&two).await;
+    let node4 = NodeBuilder::new(4, &ca).start();
+    node4.add_peer_at(&node2, &node1.address);
+    let reason = node4.call_error(&node2).await;
     assert!(reason.contains("its address is out of date"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_host_says_what_was_tried() {
-    let authority = authority(1);
-    let one = Blueprint::new(1, &authority).start();
-    let two = Blueprint::new(2, &authority).start();
-    one.knows_at(&two, "no-such-host.invalid:4370");
-    let reason = one.refusal(&two).await;
+async fn resolution_error_names_the_address() {
+    let ca = new_ca(1);
+    let node1 = NodeBuilder::new(1, &ca).start();
+    let node2 = NodeBuilder::new(2, &ca).start();
+    node1.add_peer_at(&node2, "no-such-host.invalid:4370");
+    let reason = node1.call_error(&node2).await;
     assert!(reason.contains("no-such-host.invalid:4370"), "{reason}");
 }
 
-fn visitor() -> (Environment, Arc<dyn quinn::AsyncUdpSocket>) {
+fn joiner_environment() -> (Environment, Arc<dyn quinn::AsyncUdpSocket>) {
     let environment = Environment::system(1);
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let socket = environment.runtime.wrap_udp_socket(socket).unwrap();
     (environment, socket)
 }
 
-async fn visit(to: &Node, trust: Trust) -> Result<JoinConnection, JoinConnectionError> {
-    let (environment, socket) = visitor();
+async fn connect_as_joiner(to: &Node, trust: Trust) -> Result<JoinConnection, JoinConnectionError> {
+    let (environment, socket) = joiner_environment();
     let addresses = [to.address.clone()];
-    JoinConnection::begin(&environment, &test_config(), socket, &addresses, trust).await
+    JoinConnection::connect(&environment, &test_config(), socket, &addresses, trust).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_checks_the_authority_before_it_says_anything() {
-    let authority = authority(1);
-    let one = Blueprint::new(1, &authority).start();
-    let hash = CaFingerprint::of(authority.certificate());
-    let token = JoinToken::make(TokenRole::Core, hash).unwrap();
-    let visited = visit(&one, Trust::Authority(token.authority))
+async fn joiner_verifies_the_pinned_ca_when_connecting() {
+    let ca = new_ca(1);
+    let node1 = NodeBuilder::new(1, &ca).start();
+    let fingerprint = CaFingerprint::from_certificate(ca.certificate());
+    let token = JoinToken::generate(TokenRole::Core, fingerprint).unwrap();
+    let connection = connect_as_joiner(&node1, Trust::PinnedCa(token.ca_fingerprint))
         .await
         .unwrap();
-    let answer = visited.ask(Bytes::from_static(b"x"), PATIENCE).await;
-    assert_eq!(answer.unwrap(), "a stranger Admission 1");
+    let response = connection
+        .call(Bytes::from_static(b"x"), HANG_TIMEOUT)
+        .await;
+    assert_eq!(response.unwrap(), "unauthenticated Admission 1");
 
-    let other = CaFingerprint::new([0; 32]);
-    let refused = visit(&one, Trust::Authority(other)).await.unwrap_err();
+    let wrong_fingerprint = CaFingerprint::new([0; 32]);
+    let error = connect_as_joiner(&node1, Trust::PinnedCa(wrong_fingerprint))
+        .await
+        .unwrap_err();
     assert!(
-        matches!(refused, JoinConnectionError::OtherAuthority { .. }),
-        "{refused}"
+        matches!(error, JoinConnectionError::UnknownCa { .. }),
+        "{error}"
     );
-    visit(&one, Trust::ProofLater).await.unwrap();
+    connect_as_joiner(&node1, Trust::AnyCa).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_visits_have_two_bindings() {
-    let authority = authority(1);
-    let one = Blueprint::new(1, &authority).start();
-    let first = visit(&one, Trust::ProofLater).await.unwrap();
-    let second = visit(&one, Trust::ProofLater).await.unwrap();
+async fn each_join_connection_has_its_own_session_binding() {
+    let ca = new_ca(1);
+    let node1 = NodeBuilder::new(1, &ca).start();
+    let first = connect_as_joiner(&node1, Trust::AnyCa).await.unwrap();
+    let second = connect_as_joiner(&node1, Trust::AnyCa).await.unwrap();
     assert!(first.binding() != second.binding());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_there_is_said_in_time() {
-    let (environment, socket) = visitor();
-    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let addresses = [silent.local_addr().unwrap().to_string()];
+async fn unresponsive_address_times_out() {
+    let (environment, socket) = joiner_environment();
+    let unresponsive_socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let addresses = [unresponsive_socket.local_addr().unwrap().to_string()];
     let config = TransportConfig::default();
-    let visit = JoinConnection::begin(&environment, &config, socket, &addresses, Trust::ProofLater);
-    let visit = tokio::time::timeout(PATIENCE, visit).await.unwrap();
-    let said = visit.unwrap_err().to_string();
+    let connecting =
+        JoinConnection::connect(&environment, &config, socket, &addresses, Trust::AnyCa);
+    let result = tokio::time::timeout(HANG_TIMEOUT, connecting)
+        .await
+        .unwrap();
+    let message = result.unwrap_err().to_string();
     assert!(
-        said.contains(&addresses[0]) && said.contains("does not answer"),
-        "{said}"
+        message.contains(&addresses[0]) && message.contains("connection timed out"),
+        "{message}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_is_an_identity_too() {
-    let authority = authority(1);
-    let one = Blueprint::new(1, &authority).start();
-    let two = Blueprint::new(2, &authority).start();
-    let other = NodeName::new("somebody@else").unwrap();
-    one.directory
-        .set_member(two.id, other, Vec::new(), Incarnation::new(0));
-    two.knows(&one);
-    let reason = two.refusal(&one).await;
+async fn member_id_under_another_name_is_refused() {
+    let ca = new_ca(1);
+    let node1 = NodeBuilder::new(1, &ca).start();
+    let node2 = NodeBuilder::new(2, &ca).start();
+    let other_name = NodeName::new("somebody@else").unwrap();
+    node1
+        .directory
+        .set_member(node2.id, other_name, Vec::new(), Incarnation::new(0));
+    node2.add_peer(&node1);
+    let reason = node2.call_error(&node1).await;
     assert!(reason.contains("somebody@else"), "{reason}");
-    assert!(one.call(&two, Service::Control, 1).await.is_err());
+    assert!(node1.call(&node2, Service::Control, 1).await.is_err());
 }

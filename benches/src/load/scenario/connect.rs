@@ -1,64 +1,67 @@
+//! The `connect` scenario: measures the broker's connection rate, CONNACK latency and CPU time per
+//! connection.
+
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use super::super::descriptors::make_room_for;
-use super::super::fleet::Fleet;
+use super::super::fd_limit::raise_fd_limit;
 use super::super::options::Target;
-use super::super::process::Process;
+use super::super::pool::ConnectionPool;
+use super::super::process::ProcessSet;
 use super::super::report::Report;
-use super::swarm::{Manners, Swarm};
+use super::client_group::{ClientGroup, ClientOptions};
 
-/// Clients that connect with a clean session and leave at once
+/// Connect clients with a clean session and disconnect them immediately
 #[derive(Args, Clone, Debug)]
 pub struct Connect {
-    /// Connections in all
+    /// Total number of connections
     #[arg(long, default_value_t = 20_000, value_name = "COUNT")]
     pub count: usize,
-    /// Connections at the same time, in place of --concurrent
+    /// Number of concurrent connections; overrides --concurrent
     #[arg(long, default_value_t = 200, value_name = "COUNT")]
     pub at_once: usize,
 }
 
 impl Connect {
     pub fn run(&self, target: &Target) -> Result<Report> {
-        ensure!(self.count > 0, "--count is at least 1");
-        make_room_for(self.at_once.min(self.count))?;
-        let mut fleet = Fleet::new(target.address()?, target.version())?;
-        let manners = Manners {
-            leaves_at_once: true,
-            ..Manners::PLAIN
+        ensure!(self.count > 0, "--count must be at least 1");
+        raise_fd_limit(self.at_once.min(self.count))?;
+        let mut pool = ConnectionPool::new(target.address()?, target.version())?;
+        let options = ClientOptions {
+            disconnect_immediately: true,
+            ..ClientOptions::DEFAULT
         };
-        let mut swarm = Swarm::new(target, "connect", self.count, manners);
-        let cpu_s = || target.broker().map(Process::cpu_s).transpose();
-        let own_before = Process::this().cpu_s()?;
-        let before = cpu_s()?;
+        let mut group = ClientGroup::new(target, "connect", self.count, options);
+        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
+        let generator_cpu_before = ProcessSet::current().cpu_s()?;
+        let cpu_before = broker_cpu_s()?;
         let start = Instant::now();
-        swarm.connect_all(&mut fleet, self.at_once)?;
+        group.connect_all(&mut pool, self.at_once)?;
         let seconds = start.elapsed().as_secs_f64();
-        let after = cpu_s()?;
+        let cpu_after = broker_cpu_s()?;
 
         let mut report = Report::new("connect");
-        report.text("mqtt", "MQTT", target.version().to_string());
-        report.count("connects", "connects", swarm.connected as u64);
-        report.number("seconds", "measured, s", seconds, 2);
-        let rate = swarm.connected as f64 / seconds;
-        report.number("connects_per_s", "connects per second", rate, 0);
-        report.latency(&swarm.handshakes);
+        report.add_text("mqtt", "MQTT", target.version().to_string());
+        report.add_count("connects", "connects", group.connected as u64);
+        report.add_number("seconds", "duration, s", seconds, 2);
+        let rate = group.connected as f64 / seconds;
+        report.add_number("connects_per_s", "connects per second", rate, 0);
+        report.add_latency_percentiles(&group.connect_latency);
         let key = "hung_up_on";
         let label = "not closed by the broker after DISCONNECT";
-        report.count(key, label, swarm.hung_up_on);
-        swarm.describe_failures(&mut report);
-        if let Some((after, before)) = after.zip(before) {
-            let used = after - before;
-            report.number("broker_cpu_s", "broker's processor time, s", used, 2);
-            let per_connect = used / swarm.connected as f64 * 1e6;
+        report.add_count(key, label, group.close_timeouts);
+        group.report_failures(&mut report);
+        if let Some((after, before)) = cpu_after.zip(cpu_before) {
+            let cpu_used = after - before;
+            report.add_number("broker_cpu_s", "broker CPU time, s", cpu_used, 2);
+            let per_connect = cpu_used / group.connected as f64 * 1e6;
             let key = "broker_cpu_us_per_connect";
-            report.number(key, "of it per connect, µs", per_connect, 1);
+            report.add_number(key, "broker CPU time per connect, µs", per_connect, 1);
         }
-        let own = Process::this().cpu_s()? - own_before;
-        report.number("own_cpu_s", "own processor time, s", own, 2);
+        let generator_cpu = ProcessSet::current().cpu_s()? - generator_cpu_before;
+        report.add_number("own_cpu_s", "generator CPU time, s", generator_cpu, 2);
         Ok(report)
     }
 }

@@ -1,18 +1,27 @@
-//! One module for each thing that brokers are asked to bear.
+//! The load scenarios of `quorate-bench`. Each subcommand is an options struct whose `run` method
+//! returns a report.
+//!
+//! - Messages: `throughput`, `latency`, `million_filters`, `soak`.
+//! - Connections and subscriptions: `connect`, `idle`, `subscribe`.
+//! - Persistent sessions: `reconnect`, `offline_sessions`, `backlog`.
+//! - Across cluster nodes: `takeover`, `visibility`.
+//!
+//! The private modules are helpers: `plan` sets up publishers and subscribers, `client_group`
+//! drives clients that exchange no messages, and `faulty_subscribers` and `slope` support `soak`.
 
-pub mod absent;
-pub mod behind;
+pub mod backlog;
+mod client_group;
 pub mod connect;
-pub mod flows;
+mod faulty_subscribers;
 pub mod idle;
 pub mod latency;
-pub mod million;
+pub mod million_filters;
+pub mod offline_sessions;
 mod plan;
 pub mod reconnect;
-mod rough;
 mod slope;
 pub mod soak;
 pub mod subscribe;
-mod swarm;
-pub mod take_over;
-pub mod visible;
+pub mod takeover;
+pub mod throughput;
+pub mod visibility;

@@ -1,48 +1,50 @@
-//! What a scenario with messages sets up, runs and reports.
+//! Common setup, execution and reporting for the load scenarios that publish messages.
 
 use anyhow::Result;
 use quorate_model::retained::QoS;
 
-use super::super::descriptors::make_room_for;
-use super::super::fleet::Fleet;
-use super::super::options::{Messages, Target};
+use super::super::fd_limit::raise_fd_limit;
+use super::super::options::{PublishOptions, Target};
+use super::super::pool::ConnectionPool;
 use super::super::report::Report;
-use super::super::subscribing::Subscribing;
+use super::super::subscribe_queue::SubscribeQueue;
 use super::super::template::PublishTemplate;
 use super::super::traffic::{
-    Check, Delivery, Flow, Measured, Message, Pace, Publisher, Rules, Subscriber, Traffic, measure,
+    DeliveryMode, Flow, Measurement, Message, Pacing, Publisher, RunLimits, SequenceCheck,
+    Subscriber, Traffic, measure,
 };
 
-pub(super) const USUAL_INFLIGHT: u16 = 5;
-pub(super) const INFLIGHT_OF_PAIRS: u16 = 10;
+pub(super) const DEFAULT_INFLIGHT: u16 = 5;
+pub(super) const PAIRS_INFLIGHT: u16 = 10;
 const FILTERS_PER_PACKET: usize = 50;
 
-/// What to set up: names, flows and who belongs to which.
-pub(super) struct Plan<'a> {
+/// Builder for a scenario's publishers and subscribers. Each client belongs to a `Flow`, a group
+/// with a common flow-control window. Flows are indexed in the order in which they are added.
+pub(super) struct TrafficPlan<'a> {
     pub(super) target: &'a Target,
-    pub(super) messages: &'a Messages,
+    pub(super) options: &'a PublishOptions,
     pub(super) qos: QoS,
     inflight: u16,
-    /// Nothing of another run can be mistaken for one's own.
+    /// Prefix of topics and client IDs. It contains the process ID, so that runs do not interfere.
     pub(super) prefix: String,
     flows: Vec<Flow>,
     subscribers: Vec<Subscriber>,
     publishers: Vec<Publisher>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> TrafficPlan<'a> {
     pub(super) fn new(
         name: &str,
         target: &'a Target,
-        messages: &'a Messages,
-        inflight: u16,
+        options: &'a PublishOptions,
+        default_inflight: u16,
     ) -> Result<Self> {
-        messages.check()?;
+        options.validate()?;
         Ok(Self {
             target,
-            messages,
-            qos: messages.level(QoS::AtMostOnce),
-            inflight: messages.inflight.unwrap_or(inflight),
+            options,
+            qos: options.qos_or(QoS::AtMostOnce),
+            inflight: options.inflight.unwrap_or(default_inflight),
             prefix: format!("quorate-bench/{}/{name}", std::process::id()),
             flows: Vec::new(),
             subscribers: Vec::new(),
@@ -55,147 +57,192 @@ impl<'a> Plan<'a> {
         self
     }
 
-    pub(super) fn add_flow(&mut self, delivery: Delivery, subscribers: usize, publishers: usize) {
-        let window = self
-            .messages
-            .window_for(publishers, self.qos, self.inflight);
+    pub(super) fn add_flow(
+        &mut self,
+        delivery: DeliveryMode,
+        subscribers: usize,
+        publishers: usize,
+    ) {
+        let window = self.options.window_for(publishers, self.qos, self.inflight);
         self.flows.push(Flow::new(delivery, subscribers, window));
     }
 
-    pub(super) fn subscribe(
+    pub(super) fn add_subscriber(
         &mut self,
         flow: usize,
-        place: usize,
+        index_in_flow: usize,
         filters: Vec<String>,
-        check: Check,
+        check: SequenceCheck,
     ) {
         let client_id = client_id(&self.prefix, "subscriber", self.subscribers.len());
         self.subscribers.push(Subscriber {
             client_id,
-            subscribing: Subscribing::new(filters, self.qos, FILTERS_PER_PACKET),
-            flow,
-            place,
+            subscriptions: SubscribeQueue::new(filters, self.qos, FILTERS_PER_PACKET),
+            flow_index: flow,
+            index_in_flow,
             check,
         });
     }
 
+    /// Adds `count` flows, each with one publisher and one subscriber on their own topic.
     pub(super) fn add_pairs(&mut self, count: usize) {
         for pair in 0..count {
-            self.add_flow(Delivery::Each, 1, 1);
+            self.add_flow(DeliveryMode::AllSubscribers, 1, 1);
             let filter = format!("{}/pair/{pair}", self.prefix);
-            self.subscribe(pair, 0, vec![filter], Check::complete(pair as u32, 1));
-            self.publish(pair, &format!("pair/{pair}"));
+            self.add_subscriber(
+                pair,
+                0,
+                vec![filter],
+                SequenceCheck::complete(pair as u32, 1),
+            );
+            self.add_publisher(pair, &format!("pair/{pair}"));
         }
     }
 
-    pub(super) fn publish(&mut self, flow: usize, topic: &str) {
+    /// Adds a publisher for `topic`, which is relative to `prefix`.
+    pub(super) fn add_publisher(&mut self, flow: usize, topic: &str) {
         let topic = format!("{}/{topic}", self.prefix);
-        let message = self.message(&topic, 1);
-        self.publish_in_turn(flow, vec![message]);
+        let message = self.build_message(&topic, 1);
+        self.add_cycling_publisher(flow, vec![message]);
     }
 
-    pub(super) fn publish_in_turn(&mut self, flow: usize, messages: Vec<Message>) {
-        let number = self.publishers.len() as u32;
+    /// Adds a publisher that cycles through `messages`.
+    pub(super) fn add_cycling_publisher(&mut self, flow: usize, messages: Vec<Message>) {
+        let publisher_id = self.publishers.len() as u32;
         let client_id = client_id(&self.prefix, "publisher", self.publishers.len());
-        let publisher = Publisher::new(client_id, number, flow, messages, self.inflight);
+        let publisher = Publisher::new(client_id, publisher_id, flow, messages, self.inflight);
         self.publishers.push(publisher);
     }
 
-    pub(super) fn message(&self, topic: &str, deliveries: u32) -> Message {
+    /// Builds a message for the full topic name `topic` that `deliveries` subscribers will receive.
+    pub(super) fn build_message(&self, topic: &str, deliveries: u32) -> Message {
         let version = self.target.version();
-        let template = PublishTemplate::new(version, self.qos, topic, self.messages.payload);
+        let template = PublishTemplate::new(version, self.qos, topic, self.options.payload);
         Message {
             template,
             deliveries,
         }
     }
 
+    /// Runs the scenario as fast as flow control allows.
     pub(super) fn run(self, name: &str) -> Result<Report> {
-        let burst = self.messages.burst;
-        self.run_at(name, |_| Pace::Credit { burst })
+        let burst = self.options.burst;
+        self.run_with_pacing(name, |_| Pacing::Windowed { burst })
     }
 
-    /// The pace is asked for when everything is set up: its time begins then.
-    pub(super) fn run_at(self, name: &str, pace: impl FnOnce(u64) -> Pace) -> Result<Report> {
-        let (target, messages) = (self.target, self.messages);
+    /// Runs the scenario with custom pacing. `pacing` is called with the current time in
+    /// nanoseconds once all clients are ready, so that a schedule does not start during setup.
+    pub(super) fn run_with_pacing(
+        self,
+        name: &str,
+        pacing: impl FnOnce(u64) -> Pacing,
+    ) -> Result<Report> {
+        let (target, options) = (self.target, self.options);
         let qos = self.qos;
-        let mut fleet = self.fleet()?;
-        let mut traffic = self.traffic();
-        traffic.set_up(&mut fleet)?;
-        traffic.set_pace(pace(fleet.now_ns()));
-        let measured = measure(&mut fleet, &mut traffic, target, Rules::of(messages))?;
-        traffic.tear_down(&mut fleet)?;
+        let mut pool = self.create_pool()?;
+        let mut traffic = self.into_traffic();
+        traffic.set_up(&mut pool)?;
+        traffic.set_pacing(pacing(pool.now_ns()));
+        let measurement = measure(
+            &mut pool,
+            &mut traffic,
+            target,
+            RunLimits::from_options(options),
+        )?;
+        traffic.tear_down(&mut pool)?;
 
         let mut report = Report::new(name);
-        report.text("mqtt", "MQTT", target.version().to_string());
-        report.count("qos", "QoS", qos as u64);
-        report.count("payload_bytes", "payload, bytes", messages.payload as u64);
-        report.count("publishers", "publishers", traffic.publishers() as u64);
-        report.count("subscribers", "subscribers", traffic.subscribers() as u64);
-        describe(&mut report, target, &traffic, &measured);
+        report.add_text("mqtt", "MQTT", target.version().to_string());
+        report.add_count("qos", "QoS", qos as u64);
+        report.add_count("payload_bytes", "payload, bytes", options.payload as u64);
+        report.add_count("publishers", "publishers", traffic.publisher_count() as u64);
+        report.add_count(
+            "subscribers",
+            "subscribers",
+            traffic.subscriber_count() as u64,
+        );
+        add_traffic_metrics(&mut report, target, &traffic, &measurement);
         Ok(report)
     }
 
-    /// With room for all of the plan's connections.
-    pub(super) fn fleet(&self) -> Result<Fleet> {
-        make_room_for(self.publishers.len() + self.subscribers.len())?;
-        let mut fleet = Fleet::new(self.target.address()?, self.target.version())?;
-        // Publishers are numbered after the subscribers.
-        fleet.divert(self.subscribers.len(), self.target.publish_address()?);
-        Ok(fleet)
+    /// Creates the connection pool and raises the open file limit to fit all clients.
+    pub(super) fn create_pool(&self) -> Result<ConnectionPool> {
+        raise_fd_limit(self.publishers.len() + self.subscribers.len())?;
+        let mut pool = ConnectionPool::new(self.target.address()?, self.target.version())?;
+        // Publishers are indexed after the subscribers, and connect to `--publish-port`.
+        pool.set_alternate_target(self.subscribers.len(), self.target.publish_address()?);
+        Ok(pool)
     }
 
-    pub(super) fn traffic(self) -> Traffic {
+    pub(super) fn into_traffic(self) -> Traffic {
         Traffic::new(self.target, self.subscribers, self.publishers, self.flows)
     }
 }
 
-/// What every scenario with messages reports.
-pub(super) fn describe(
+/// Adds the metrics and checks common to all scenarios that publish messages.
+pub(super) fn add_traffic_metrics(
     report: &mut Report,
     target: &Target,
     traffic: &Traffic,
-    measured: &Measured,
+    measurement: &Measurement,
 ) {
-    let per_second = |count: u64| count as f64 / measured.seconds;
-    let tally = traffic.tally();
-    report.number("seconds", "measured, s", measured.seconds, 2);
-    report.count("published", "published", measured.published);
-    report.count("delivered", "delivered", measured.delivered);
-    let rate = per_second(measured.published);
-    report.number("published_per_s", "published per second", rate, 0);
-    let rate = per_second(measured.delivered);
-    report.number("delivered_per_s", "delivered per second", rate, 0);
-    report.latency(traffic.latency());
-    report.fault("lost", "lost", traffic.lost());
-    report.fault("duplicated", "duplicated", tally.duplicated);
-    report.count("redelivered", "redelivered, marked so", tally.redelivered);
-    report.fault("out_of_order", "out of order", tally.out_of_order);
-    report.fault("closed", "closed by the broker", tally.closed);
-    if let Some(failure) = tally.first_failure() {
-        report.problem(failure);
+    let per_second = |count: u64| count as f64 / measurement.seconds;
+    let counters = traffic.counters();
+    report.add_number("seconds", "duration, s", measurement.seconds, 2);
+    report.add_count("published", "published", measurement.published);
+    report.add_count("delivered", "delivered", measurement.delivered);
+    let rate = per_second(measurement.published);
+    report.add_number("published_per_s", "published per second", rate, 0);
+    let rate = per_second(measurement.delivered);
+    report.add_number("delivered_per_s", "delivered per second", rate, 0);
+    report.add_latency_percentiles(traffic.latency());
+    report.add_error_count("lost", "lost", traffic.lost());
+    report.add_error_count("duplicated", "duplicated", counters.duplicated);
+    report.add_count(
+        "redelivered",
+        "redelivered with DUP set",
+        counters.redelivered,
+    );
+    report.add_error_count("out_of_order", "out of order", counters.out_of_order);
+    report.add_error_count("closed", "closed by the broker", counters.closed);
+    if let Some(failure) = counters.first_failure() {
+        report.add_problem(failure);
     }
-    if measured.delivered == 0 {
-        report.problem("nothing was delivered");
+    if measurement.delivered == 0 {
+        report.add_problem("nothing was delivered");
     }
-    if let (Some(cpu_s), Some(per_million)) =
-        (measured.broker_cpu_s, measured.broker_cpu_s_per_million())
-    {
-        report.number("broker_cpu_s", "broker's processor time, s", cpu_s, 2);
+    if let (Some(cpu_s), Some(per_million)) = (
+        measurement.broker_cpu_s,
+        measurement.broker_cpu_s_per_million(),
+    ) {
+        report.add_number("broker_cpu_s", "broker CPU time, s", cpu_s, 2);
         let key = "broker_cpu_s_per_million";
-        report.number(key, "of it per million delivered, s", per_million, 3);
+        report.add_number(
+            key,
+            "broker CPU time per million delivered, s",
+            per_million,
+            3,
+        );
     }
-    if let Some(bytes) = target.broker().and_then(|it| it.resident_bytes().ok()) {
-        report.count("broker_resident_bytes", "broker's memory, bytes", bytes);
+    if let Some(bytes) = target
+        .broker_processes()
+        .and_then(|processes| processes.resident_bytes().ok())
+    {
+        report.add_count("broker_resident_bytes", "broker memory, bytes", bytes);
     }
-    let own = measured.own_cpu_s;
-    report.number("own_cpu_s", "own processor time, s", own, 2);
-    let per_million = own / measured.delivered as f64 * 1e6;
+    let generator_cpu = measurement.generator_cpu_s;
+    report.add_number("own_cpu_s", "generator CPU time, s", generator_cpu, 2);
+    let per_million = generator_cpu / measurement.delivered as f64 * 1e6;
     let key = "own_cpu_s_per_million";
-    report.number(key, "of it per million delivered, s", per_million, 3);
+    report.add_number(
+        key,
+        "generator CPU time per million delivered, s",
+        per_million,
+        3,
+    );
 }
 
-/// Without a slash: rumqttd takes none in a client id.
-fn client_id(prefix: &str, role: &str, number: usize) -> String {
-    format!("{}-{role}-{number}", prefix.replace('/', "-"))
+/// Builds a client ID without slashes, which rumqttd rejects.
+fn client_id(prefix: &str, role: &str, index: usize) -> String {
+    format!("{}-{role}-{index}", prefix.replace('/', "-"))
 }

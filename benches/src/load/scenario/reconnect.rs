@@ -1,88 +1,87 @@
+//! The `reconnect` scenario: simulates a reconnect storm of clients with persistent sessions and
+//! checks that the broker resumes every session.
+
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_model::retained::QoS;
 
-use super::super::descriptors::make_room_for;
-use super::super::fleet::Fleet;
+use super::super::fd_limit::raise_fd_limit;
 use super::super::options::Target;
-use super::super::process::Process;
+use super::super::pool::ConnectionPool;
+use super::super::process::ProcessSet;
 use super::super::report::Report;
-use super::super::subscribing::Subscribing;
-use super::swarm::{Manners, Swarm};
+use super::super::subscribe_queue::SubscribeQueue;
+use super::client_group::{ClientGroup, ClientOptions};
 
 const SESSION_EXPIRY_S: u32 = 3_600;
 
-/// Clients with persistent sessions that all drop at once and come back
+/// Drop all connections of clients with persistent sessions at once, then reconnect them
 #[derive(Args, Clone, Debug)]
 pub struct Reconnect {
-    /// Clients, each with one subscription
+    /// Number of clients, each with one subscription
     #[arg(long, default_value_t = 5_000, value_name = "COUNT")]
     pub clients: usize,
-    /// Connections being opened at the same time when they come back
+    /// Maximum number of concurrent reconnect attempts
     #[arg(long, default_value_t = 200, value_name = "COUNT")]
     pub at_once: usize,
 }
 
 impl Reconnect {
     pub fn run(&self, target: &Target) -> Result<Report> {
-        ensure!(self.clients > 0, "--clients is at least 1");
-        make_room_for(self.clients)?;
-        let mut fleet = Fleet::new(target.address()?, target.version())?;
-        let persistent = Manners {
+        ensure!(self.clients > 0, "--clients must be at least 1");
+        raise_fd_limit(self.clients)?;
+        let mut pool = ConnectionPool::new(target.address()?, target.version())?;
+        let options = ClientOptions {
             clean_start: false,
-            session_expiry_s: target.version().is_5().then_some(SESSION_EXPIRY_S),
-            ..Manners::PLAIN
+            session_expiry_s: target.version().is_v5().then_some(SESSION_EXPIRY_S),
+            ..ClientOptions::DEFAULT
         };
-        let mut swarm = Swarm::new(target, "reconnect", self.clients, persistent);
+        let mut group = ClientGroup::new(target, "reconnect", self.clients, options);
         for client in 0..self.clients {
             let filter = format!("quorate-bench/reconnect/{client}");
-            let one = Subscribing::new(vec![filter], QoS::AtLeastOnce, 1);
-            swarm.give_filters(client, one);
+            let subscriptions = SubscribeQueue::new(vec![filter], QoS::AtLeastOnce, 1);
+            group.set_subscriptions(client, subscriptions);
         }
-        let cpu_s = || target.broker().map(Process::cpu_s).transpose();
-        swarm.connect_all(&mut fleet, target.concurrent)?;
-        swarm.subscribe_all(&mut fleet)?;
+        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
+        group.connect_all(&mut pool, target.concurrent)?;
+        group.subscribe_all(&mut pool)?;
 
-        let before = cpu_s()?;
+        let cpu_before = broker_cpu_s()?;
         let start = Instant::now();
-        swarm.drop_all(&mut fleet, false)?;
-        swarm.handshakes.clear();
-        swarm.connect_all(&mut fleet, self.at_once)?;
+        group.close_all(&mut pool, false)?;
+        group.connect_latency.clear();
+        group.connect_all(&mut pool, self.at_once)?;
         let seconds = start.elapsed().as_secs_f64();
-        let after = cpu_s()?;
+        let cpu_after = broker_cpu_s()?;
 
-        let lost = self.clients - swarm.resumed;
+        let lost = self.clients - group.resumed;
         let mut report = Report::new("reconnect");
-        report.text("mqtt", "MQTT", target.version().to_string());
-        report.count("reconnects", "reconnects", swarm.connected as u64);
-        report.number("seconds", "until all were back, s", seconds, 2);
-        let rate = swarm.connected as f64 / seconds;
-        report.number("reconnects_per_s", "reconnects per second", rate, 0);
-        report.latency(&swarm.handshakes);
-        report.fault(
-            "sessions_lost",
-            "sessions that the broker forgot",
-            lost as u64,
-        );
-        swarm.describe_failures(&mut report);
-        if let Some((before, after)) = before.zip(after) {
-            let used = after - before;
-            report.number("broker_cpu_s", "broker's processor time, s", used, 2);
-            let per_client = used / swarm.connected as f64 * 1e6;
+        report.add_text("mqtt", "MQTT", target.version().to_string());
+        report.add_count("reconnects", "reconnects", group.connected as u64);
+        report.add_number("seconds", "time to reconnect all, s", seconds, 2);
+        let rate = group.connected as f64 / seconds;
+        report.add_number("reconnects_per_s", "reconnects per second", rate, 0);
+        report.add_latency_percentiles(&group.connect_latency);
+        report.add_error_count("sessions_lost", "sessions lost", lost as u64);
+        group.report_failures(&mut report);
+        if let Some((before, after)) = cpu_before.zip(cpu_after) {
+            let cpu_used = after - before;
+            report.add_number("broker_cpu_s", "broker CPU time, s", cpu_used, 2);
+            let per_client = cpu_used / group.connected as f64 * 1e6;
             let key = "broker_cpu_us_per_reconnect";
-            report.number(key, "of it per reconnect, µs", per_client, 1);
+            report.add_number(key, "broker CPU time per reconnect, µs", per_client, 1);
         }
-        self.forget_sessions(&mut fleet, &mut swarm)?;
+        self.delete_sessions(&mut pool, &mut group)?;
         Ok(report)
     }
 
-    /// Leaves nothing behind in the broker: a clean start ends the session before it.
-    fn forget_sessions(&self, fleet: &mut Fleet, swarm: &mut Swarm) -> Result<()> {
-        swarm.drop_all(fleet, true)?;
-        swarm.set_manners(Manners::PLAIN);
-        swarm.connect_all(fleet, self.at_once)?;
-        swarm.drop_all(fleet, true)
+    /// Deletes the sessions from the broker by reconnecting with Clean Start.
+    fn delete_sessions(&self, pool: &mut ConnectionPool, group: &mut ClientGroup) -> Result<()> {
+        group.close_all(pool, true)?;
+        group.set_options(ClientOptions::DEFAULT);
+        group.connect_all(pool, self.at_once)?;
+        group.close_all(pool, true)
     }
 }

@@ -1,13 +1,16 @@
-/// The slope of the straight line that fits best: how much y grows with x. None with
-/// fewer than two different x.
+//! Linear regression, used by the `soak` scenario to estimate the broker's memory growth.
+
+/// Returns the least-squares slope of `(seconds, value)` samples, or `None` unless there are at
+/// least two distinct times.
 pub(super) fn slope_per_s(samples: &[(f64, f64)]) -> Option<f64> {
     let count = samples.len() as f64;
-    let mean = |of: fn(&(f64, f64)) -> f64| samples.iter().map(of).sum::<f64>() / count;
+    let mean =
+        |coordinate: fn(&(f64, f64)) -> f64| samples.iter().map(coordinate).sum::<f64>() / count;
     let (mean_x, mean_y) = (mean(|sample| sample.0), mean(|sample| sample.1));
-    let spread = samples.iter().map(|(x, _)| (x - mean_x).powi(2));
-    let spread: f64 = spread.sum();
-    let joint = samples.iter().map(|(x, y)| (x - mean_x) * (y - mean_y));
-    let slope = joint.sum::<f64>() / spread;
+    let squared_deviations = samples.iter().map(|(x, _)| (x - mean_x).powi(2));
+    let sum_of_squares: f64 = squared_deviations.sum();
+    let cross_products = samples.iter().map(|(x, y)| (x - mean_x) * (y - mean_y));
+    let slope = cross_products.sum::<f64>() / sum_of_squares;
     slope.is_finite().then_some(slope)
 }
 
@@ -16,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_that_of_the_best_line() {
+    fn computes_least_squares_slope() {
         assert_eq!(
             slope_per_s(&[(0.0, 5.0), (1.0, 8.0), (2.0, 11.0)]),
             Some(3.0)

@@ -1,3 +1,7 @@
+//! The `soak` scenario: runs a steady load at all QoS levels alongside slow and repeatedly
+//! disconnecting ("flapping") subscribers. It checks delivery to the healthy subscribers and
+//! reports the broker's memory growth.
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -5,246 +9,273 @@ use clap::Args;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Packet;
 
-use super::super::descriptors::make_room_for;
-use super::super::fleet::Fleet;
-use super::super::options::{Messages, Target};
-use super::super::process::Process;
+use super::super::fd_limit::raise_fd_limit;
+use super::super::handler::{ClientHandler, CloseCause};
+use super::super::options::{PublishOptions, Target};
+use super::super::pool::ConnectionPool;
+use super::super::process::ProcessSet;
 use super::super::progress::{Goal, Progress};
 use super::super::report::Report;
 use super::super::schedule::Schedule;
-use super::super::script::{CloseCause, Script};
-use super::super::traffic::{Check, Delivery, Pace, Traffic};
-use super::plan::{Plan, USUAL_INFLIGHT};
-use super::rough::Rough;
+use super::super::traffic::{DeliveryMode, Pacing, SequenceCheck, Traffic};
+use super::faulty_subscribers::FaultySubscribers;
+use super::plan::{DEFAULT_INFLIGHT, TrafficPlan};
 use super::slope::slope_per_s;
 
-const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
-const SLOW_READ_PERIOD: Duration = Duration::from_millis(100);
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+const SLOW_READ_INTERVAL: Duration = Duration::from_millis(100);
 const SLOW_READ_BYTES: usize = 1_024;
-const VANISH_PERIOD: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(10);
-const LEVELS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
+const FLAP_INTERVAL: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+const QOS_LEVELS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-/// A moderate load of every QoS for a long time, beside subscribers that hardly read
-/// and subscribers that vanish; watches how the broker's memory grows
+/// Run a long, moderate load at all QoS levels with slow and flapping subscribers, and track the
+/// broker's memory growth
 #[derive(Args, Clone, Debug)]
 pub struct Soak {
-    /// How long to go on
+    /// Duration of the run
     #[arg(long, default_value_t = 60.0)]
     pub seconds: f64,
-    /// Messages a second of all publishers together
+    /// Total messages per second
     #[arg(long, default_value_t = 1_000, value_name = "PER_SECOND")]
     pub rate: u32,
-    /// A third of them for each QoS
+    /// Number of publishers, split evenly over the three QoS levels
     #[arg(long, default_value_t = 30, value_name = "COUNT")]
     pub publishers: usize,
-    /// Each gets everything and checks it
+    /// Number of healthy subscribers; each receives and verifies every message
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     pub subscribers: usize,
-    /// Subscribers that read 10 KiB a second
+    /// Number of subscribers that read only 10 KiB per second
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     pub slow: usize,
-    /// Subscribers one of which, each second, closes without a DISCONNECT and comes back
-    #[arg(long, default_value_t = 5, value_name = "COUNT")]
-    pub vanishing: usize,
-    /// Bytes of each payload, at least 16
+    /// Number of flapping subscribers; every second, one closes without DISCONNECT and reconnects
+    #[arg(long, alias = "vanishing", default_value_t = 5, value_name = "COUNT")]
+    pub flapping: usize,
+    /// Payload size, at least 16 bytes
     #[arg(long, default_value_t = 100, value_name = "BYTES")]
     pub payload: usize,
 }
 
-/// All clients: first those of the traffic, then the slow ones, then the vanishing.
-struct Crowd {
+/// All clients of the scenario. In the connection pool, the healthy clients of `traffic` come
+/// first, then the slow subscribers, then the flapping ones.
+struct SoakClients {
     traffic: Traffic,
-    rough: Rough,
+    faulty: FaultySubscribers,
 }
 
 impl Soak {
     pub fn run(&self, target: &Target) -> Result<Report> {
-        ensure!(self.publishers > 0, "--publishers is at least 1");
-        ensure!(self.subscribers > 0, "--subscribers is at least 1");
-        ensure!(self.rate > 0, "--rate is at least 1");
+        ensure!(self.publishers > 0, "--publishers must be at least 1");
+        ensure!(self.subscribers > 0, "--subscribers must be at least 1");
+        ensure!(self.rate > 0, "--rate must be at least 1");
         ensure!(
             (0.0..1e7).contains(&self.seconds),
-            "--seconds is from 0 to ten million"
+            "--seconds must be between 0 and 10,000,000"
         );
-        let messages = Messages::of_payload(self.payload);
-        let mut plan = Plan::new("soak", target, &messages, USUAL_INFLIGHT)?;
-        plan.add_flow(Delivery::Each, self.subscribers, self.publishers);
+        let publish_options = PublishOptions::with_payload(self.payload);
+        let mut plan = TrafficPlan::new("soak", target, &publish_options, DEFAULT_INFLIGHT)?;
+        plan.add_flow(
+            DeliveryMode::AllSubscribers,
+            self.subscribers,
+            self.publishers,
+        );
         let filter = format!("{}/#", plan.prefix);
         plan.qos = QoS::ExactlyOnce;
-        for place in 0..self.subscribers {
-            let check = Check::complete(0, self.publishers);
-            plan.subscribe(0, place, vec![filter.clone()], check);
+        for index in 0..self.subscribers {
+            let check = SequenceCheck::complete(0, self.publishers);
+            plan.add_subscriber(0, index, vec![filter.clone()], check);
         }
-        for number in 0..self.publishers {
-            plan.qos = LEVELS[number % LEVELS.len()];
-            plan.publish(0, &format!("device/{number}"));
+        for index in 0..self.publishers {
+            plan.qos = QOS_LEVELS[index % QOS_LEVELS.len()];
+            plan.add_publisher(0, &format!("device/{index}"));
         }
-        let rough = Rough::new(target, &filter, self.slow, self.vanishing);
-        let mut fleet = plan.fleet()?;
-        let mut crowd = Crowd {
-            traffic: plan.traffic(),
-            rough,
+        let faulty = FaultySubscribers::new(target, &filter, self.slow, self.flapping);
+        let mut pool = plan.create_pool()?;
+        let mut clients = SoakClients {
+            traffic: plan.into_traffic(),
+            faulty,
         };
-        let first = crowd.traffic.clients();
-        make_room_for(first + self.slow + self.vanishing)?;
-        crowd.traffic.set_up(&mut fleet)?;
-        crowd.open_rough(&mut fleet)?;
-        let schedule = Schedule::new(fleet.now_ns(), self.rate);
-        let spins = false;
-        crowd.traffic.set_pace(Pace::Scheduled { schedule, spins });
-        let cpu_s = || target.broker().map(Process::cpu_s).transpose();
-        let before = cpu_s()?;
-        let samples = self.soak(&mut fleet, &mut crowd, target)?;
-        let after = cpu_s()?;
-        crowd.drain(&mut fleet)?;
-        let mut report = self.report(target, &crowd, &samples);
-        if let Some((before, after)) = before.zip(after) {
-            report.number(
-                "broker_cpu_s",
-                "broker's processor time, s",
-                after - before,
-                2,
-            );
+        let first_faulty = clients.traffic.client_count();
+        raise_fd_limit(first_faulty + self.slow + self.flapping)?;
+        clients.traffic.set_up(&mut pool)?;
+        clients.connect_faulty(&mut pool)?;
+        let schedule = Schedule::new(pool.now_ns(), self.rate);
+        let busy_poll = false;
+        clients.traffic.set_pacing(Pacing::FixedRate {
+            schedule,
+            busy_poll,
+        });
+        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
+        let cpu_before = broker_cpu_s()?;
+        let samples = self.run_load(&mut pool, &mut clients, target)?;
+        let cpu_after = broker_cpu_s()?;
+        clients.drain(&mut pool)?;
+        let mut report = self.build_report(target, &clients, &samples);
+        if let Some((before, after)) = cpu_before.zip(cpu_after) {
+            report.add_number("broker_cpu_s", "broker CPU time, s", after - before, 2);
         }
-        crowd.traffic.tear_down(&mut fleet)?;
+        clients.traffic.tear_down(&mut pool)?;
         Ok(report)
     }
 
-    /// Returns the broker's memory: seconds since the beginning, and bytes.
-    fn soak(
+    /// Runs the load and returns samples of the broker's memory as (seconds since start, bytes).
+    fn run_load(
         &self,
-        fleet: &mut Fleet,
-        crowd: &mut Crowd,
+        pool: &mut ConnectionPool,
+        clients: &mut SoakClients,
         target: &Target,
     ) -> Result<Vec<(f64, f64)>> {
-        let time = Duration::from_secs_f64(self.seconds);
-        let mut progress = Progress::towards(Goal::Time(time));
+        let duration = Duration::from_secs_f64(self.seconds);
+        let mut progress = Progress::new(Goal::Time(duration));
         let mut samples = Vec::new();
         let start = Instant::now();
-        let (mut sampled, mut read, mut vanished) = (start, start, start);
-        while start.elapsed().as_secs_f64() < self.seconds && !crowd.has_failed() {
-            crowd.traffic.pump(fleet, u64::MAX);
-            fleet.turn(crowd, Some(Duration::from_millis(1)))?;
-            if read.elapsed() >= SLOW_READ_PERIOD {
-                read = Instant::now();
-                crowd.read_slowly(fleet)?;
+        let (mut last_sample, mut last_slow_read, mut last_flap) = (start, start, start);
+        while start.elapsed().as_secs_f64() < self.seconds && !clients.has_failed() {
+            clients.traffic.publish_pending(pool, u64::MAX);
+            pool.turn(clients, Some(Duration::from_millis(1)))?;
+            if last_slow_read.elapsed() >= SLOW_READ_INTERVAL {
+                last_slow_read = Instant::now();
+                clients.read_slowly(pool)?;
             }
-            if vanished.elapsed() >= VANISH_PERIOD {
-                vanished = Instant::now();
-                crowd.vanish(fleet)?;
+            if last_flap.elapsed() >= FLAP_INTERVAL {
+                last_flap = Instant::now();
+                clients.flap_one(pool)?;
             }
-            if sampled.elapsed() >= SAMPLE_PERIOD {
-                sampled = Instant::now();
-                if let Some(broker) = target.broker() {
+            if last_sample.elapsed() >= MEMORY_SAMPLE_INTERVAL {
+                last_sample = Instant::now();
+                if let Some(broker) = target.broker_processes() {
                     let bytes = broker.resident_bytes()? as f64;
                     samples.push((start.elapsed().as_secs_f64(), bytes));
                 }
             }
-            progress.show(0, || {
-                format!("{} delivered", crowd.traffic.tally().delivered)
+            progress.update(0, || {
+                format!("{} delivered", clients.traffic.counters().delivered)
             });
         }
         Ok(samples)
     }
 
-    fn report(&self, target: &Target, crowd: &Crowd, samples: &[(f64, f64)]) -> Report {
-        let tally = crowd.traffic.tally();
+    fn build_report(
+        &self,
+        target: &Target,
+        clients: &SoakClients,
+        samples: &[(f64, f64)],
+    ) -> Report {
+        let counters = clients.traffic.counters();
         let mut report = Report::new("soak");
-        report.text("mqtt", "MQTT", target.version().to_string());
-        report.number("seconds", "soaked, s", self.seconds, 0);
-        report.count("published", "published", tally.published);
-        report.count("delivered", "delivered to those who check", tally.delivered);
-        report.latency(crowd.traffic.latency());
-        report.fault("lost", "lost", crowd.traffic.lost());
-        report.fault("duplicated", "duplicated", tally.duplicated);
-        report.count("redelivered", "redelivered, marked so", tally.redelivered);
-        report.fault("out_of_order", "out of order", tally.out_of_order);
-        report.fault("closed", "closed by the broker", tally.closed);
-        if let Some(failure) = tally.first_failure() {
-            report.problem(failure);
+        report.add_text("mqtt", "MQTT", target.version().to_string());
+        report.add_number("seconds", "duration, s", self.seconds, 0);
+        report.add_count("published", "published", counters.published);
+        report.add_count(
+            "delivered",
+            "delivered to healthy subscribers",
+            counters.delivered,
+        );
+        report.add_latency_percentiles(clients.traffic.latency());
+        report.add_error_count("lost", "lost", clients.traffic.lost());
+        report.add_error_count("duplicated", "duplicated", counters.duplicated);
+        report.add_count(
+            "redelivered",
+            "redelivered with DUP set",
+            counters.redelivered,
+        );
+        report.add_error_count("out_of_order", "out of order", counters.out_of_order);
+        report.add_error_count("closed", "closed by the broker", counters.closed);
+        if let Some(failure) = counters.first_failure() {
+            report.add_problem(failure);
         }
-        let rough = &crowd.rough;
-        report.count("vanished", "times a subscriber vanished", rough.vanished);
+        let faulty = &clients.faulty;
+        report.add_count(
+            "vanished",
+            "flapping subscriber reconnects",
+            faulty.flap_count,
+        );
         let key = "slow_closed";
-        report.count(key, "slow subscribers that the broker closed", rough.closed);
+        report.add_count(
+            key,
+            "slow subscribers closed by the broker",
+            faulty.slow_closed,
+        );
         if let (Some(first), Some(last)) = (samples.first(), samples.last()) {
-            report.count(
+            report.add_count(
                 "broker_resident_first",
-                "broker's memory at first, bytes",
+                "broker memory at start, bytes",
                 first.1 as u64,
             );
-            report.count(
+            report.add_count(
                 "broker_resident_last",
-                "broker's memory at last, bytes",
+                "broker memory at end, bytes",
                 last.1 as u64,
             );
         }
-        // The first half is the broker's to fill its buffers.
+        // Ignore the first half of the run, in which the broker's buffers are still filling.
         if let Some(slope) = slope_per_s(&samples[samples.len() / 2..]) {
-            let label = "its growth in the second half, bytes/s";
-            report.number("broker_resident_growth_per_s", label, slope, 0);
+            let label = "memory growth in the second half, bytes/s";
+            report.add_number("broker_resident_growth_per_s", label, slope, 0);
         }
         report
     }
 }
 
-impl Crowd {
+impl SoakClients {
     fn has_failed(&self) -> bool {
-        self.traffic.tally().first_failure().is_some()
+        self.traffic.counters().first_failure().is_some()
     }
 
-    fn open_rough(&mut self, fleet: &mut Fleet) -> Result<()> {
-        let first = self.traffic.clients();
-        for number in 0..self.rough.len() {
-            fleet.open(first + number)?;
-            if self.rough.is_slow(number) {
-                fleet.make_slow(first + number);
+    fn connect_faulty(&mut self, pool: &mut ConnectionPool) -> Result<()> {
+        let first_faulty = self.traffic.client_count();
+        for index in 0..self.faulty.len() {
+            pool.open(first_faulty + index)?;
+            if self.faulty.is_slow(index) {
+                pool.make_slow(first_faulty + index);
             }
         }
         Ok(())
     }
 
-    fn read_slowly(&mut self, fleet: &mut Fleet) -> Result<()> {
-        let first = self.traffic.clients();
-        for number in 0..self.rough.len() {
-            if !self.rough.is_slow(number) {
+    /// Performs one small read for each slow subscriber, and reconnects those that the broker
+    /// closed.
+    fn read_slowly(&mut self, pool: &mut ConnectionPool) -> Result<()> {
+        let first_faulty = self.traffic.client_count();
+        for index in 0..self.faulty.len() {
+            if !self.faulty.is_slow(index) {
                 continue;
             }
-            if self.rough.take_closed(number) {
-                fleet.open(first + number)?;
-                fleet.make_slow(first + number);
+            if self.faulty.take_closed(index) {
+                pool.open(first_faulty + index)?;
+                pool.make_slow(first_faulty + index);
             }
-            fleet.read_little(first + number, SLOW_READ_BYTES, self);
+            pool.read_limited(first_faulty + index, SLOW_READ_BYTES, self);
         }
         Ok(())
     }
 
-    fn vanish(&mut self, fleet: &mut Fleet) -> Result<()> {
-        if let Some(number) = self.rough.next_to_vanish() {
-            let client = self.traffic.clients() + number;
-            fleet.close(client);
-            fleet.open(client)?;
+    fn flap_one(&mut self, pool: &mut ConnectionPool) -> Result<()> {
+        if let Some(index) = self.faulty.next_to_flap() {
+            let client = self.traffic.client_count() + index;
+            pool.close(client);
+            pool.open(client)?;
         }
         Ok(())
     }
 
-    /// Waits for the last messages; slow subscribers still read slowly meanwhile.
-    fn drain(&mut self, fleet: &mut Fleet) -> Result<()> {
+    /// Waits until all published messages are delivered, a connection fails, or `DRAIN_TIMEOUT`
+    /// passes.
+    fn drain(&mut self, pool: &mut ConnectionPool) -> Result<()> {
         let start = Instant::now();
-        while !self.traffic.is_complete() && !self.has_failed() && start.elapsed() < PATIENCE {
-            self.traffic.pump(fleet, 0);
-            fleet.turn(self, Some(Duration::from_millis(1)))?;
+        while !self.traffic.is_complete() && !self.has_failed() && start.elapsed() < DRAIN_TIMEOUT {
+            self.traffic.publish_pending(pool, 0);
+            pool.turn(self, Some(Duration::from_millis(1)))?;
         }
         Ok(())
     }
 }
 
-impl Script for Crowd {
+impl ClientHandler for SoakClients {
     fn on_open(&mut self, client: usize, out: &mut Vec<u8>) {
-        match client.checked_sub(self.traffic.clients()) {
+        match client.checked_sub(self.traffic.client_count()) {
             None => self.traffic.on_open(client, out),
-            Some(number) => self.rough.on_open(number, out),
+            Some(index) => self.faulty.on_open(index, out),
         }
     }
 
@@ -255,16 +286,16 @@ impl Script for Crowd {
         now_ns: u64,
         out: &mut Vec<u8>,
     ) -> Result<(), CloseCause> {
-        match client.checked_sub(self.traffic.clients()) {
+        match client.checked_sub(self.traffic.client_count()) {
             None => self.traffic.on_packet(client, packet, now_ns, out),
-            Some(number) => self.rough.on_packet(number, packet, out),
+            Some(index) => self.faulty.on_packet(index, packet, out),
         }
     }
 
     fn on_close(&mut self, client: usize, cause: CloseCause) {
-        match client.checked_sub(self.traffic.clients()) {
+        match client.checked_sub(self.traffic.client_count()) {
             None => self.traffic.on_close(client, cause),
-            Some(number) => self.rough.on_close(number),
+            Some(index) => self.faulty.on_close(index),
         }
     }
 }

@@ -1,89 +1,114 @@
+//! The `subscribe` scenario: measures the broker's subscription rate and its CPU time and memory
+//! per filter.
+
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_model::retained::QoS;
 
-use super::super::descriptors::make_room_for;
-use super::super::fleet::Fleet;
+use super::super::fd_limit::raise_fd_limit;
 use super::super::options::Target;
-use super::super::process::Process;
+use super::super::pool::ConnectionPool;
+use super::super::process::ProcessSet;
 use super::super::report::Report;
-use super::super::subscribing::Subscribing;
-use super::swarm::{Manners, Swarm};
+use super::super::subscribe_queue::SubscribeQueue;
+use super::client_group::{ClientGroup, ClientOptions};
 
-/// Many different filters on a few connections, as fast as the broker grants them
+/// Subscribe to many distinct filters on a few connections, as fast as the broker grants them
 #[derive(Args, Clone, Debug)]
 pub struct Subscribe {
-    /// Different filters in all
+    /// Total number of filters
     #[arg(long, default_value_t = 100_000, value_name = "COUNT")]
     pub filters: usize,
-    /// Clients that connect
+    /// Number of connections
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
     pub connections: usize,
-    /// Filters in one SUBSCRIBE
+    /// Filters per SUBSCRIBE packet
     #[arg(long, default_value_t = 50, value_name = "COUNT")]
     pub per_packet: usize,
-    /// SUBSCRIBE packets of one connection that may wait for their SUBACK
+    /// Maximum unacknowledged SUBSCRIBE packets per connection
     #[arg(long, default_value_t = 4, value_name = "COUNT")]
     pub pipeline: usize,
 }
 
 impl Subscribe {
     pub fn run(&self, target: &Target) -> Result<Report> {
-        ensure!(self.filters > 0, "--filters is at least 1");
-        ensure!(self.connections > 0, "--connections is at least 1");
-        ensure!(self.per_packet > 0, "--per-packet is at least 1");
-        make_room_for(self.connections)?;
-        let mut fleet = Fleet::new(target.address()?, target.version())?;
-        let manners = Manners {
-            pipeline: self.pipeline,
-            ..Manners::PLAIN
+        ensure!(self.filters > 0, "--filters must be at least 1");
+        ensure!(self.connections > 0, "--connections must be at least 1");
+        ensure!(self.per_packet > 0, "--per-packet must be at least 1");
+        raise_fd_limit(self.connections)?;
+        let mut pool = ConnectionPool::new(target.address()?, target.version())?;
+        let options = ClientOptions {
+            subscribe_pipeline: self.pipeline,
+            ..ClientOptions::DEFAULT
         };
-        let mut swarm = Swarm::new(target, "subscribe", self.connections, manners);
+        let mut group = ClientGroup::new(target, "subscribe", self.connections, options);
         for client in 0..self.connections {
-            let numbers = (client..self.filters).step_by(self.connections);
-            let filters = numbers.map(filter).collect();
-            let subscribing = Subscribing::new(filters, QoS::AtMostOnce, self.per_packet);
-            swarm.give_filters(client, subscribing);
+            let indices = (client..self.filters).step_by(self.connections);
+            let filters = indices.map(unique_filter).collect();
+            let subscriptions = SubscribeQueue::new(filters, QoS::AtMostOnce, self.per_packet);
+            group.set_subscriptions(client, subscriptions);
         }
-        let memory = || target.broker().map(Process::resident_bytes).transpose();
-        let cpu_s = || target.broker().map(Process::cpu_s).transpose();
+        let broker_memory = || {
+            target
+                .broker_processes()
+                .map(ProcessSet::resident_bytes)
+                .transpose()
+        };
+        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
 
-        swarm.connect_all(&mut fleet, target.concurrent)?;
-        let before = (memory()?, cpu_s()?, Process::this().cpu_s()?);
+        group.connect_all(&mut pool, target.concurrent)?;
+        let before = (
+            broker_memory()?,
+            broker_cpu_s()?,
+            ProcessSet::current().cpu_s()?,
+        );
         let start = Instant::now();
-        swarm.subscribe_all(&mut fleet)?;
+        group.subscribe_all(&mut pool)?;
         let seconds = start.elapsed().as_secs_f64();
-        let after = (memory()?, cpu_s()?, Process::this().cpu_s()?);
+        let after = (
+            broker_memory()?,
+            broker_cpu_s()?,
+            ProcessSet::current().cpu_s()?,
+        );
 
-        let granted = swarm.granted as f64;
+        let granted = group.filters_granted as f64;
         let mut report = Report::new("subscribe");
-        report.text("mqtt", "MQTT", target.version().to_string());
-        report.count("subscribes", "filters subscribed", swarm.granted as u64);
-        report.number("seconds", "measured, s", seconds, 2);
+        report.add_text("mqtt", "MQTT", target.version().to_string());
+        report.add_count(
+            "subscribes",
+            "filters subscribed",
+            group.filters_granted as u64,
+        );
+        report.add_number("seconds", "duration, s", seconds, 2);
         let rate = granted / seconds;
-        report.number("subscribes_per_s", "filters per second", rate, 0);
-        swarm.describe_failures(&mut report);
+        report.add_number("subscribes_per_s", "filters per second", rate, 0);
+        group.report_failures(&mut report);
         if let Some((before, after)) = before.0.zip(after.0) {
             let bytes = after.saturating_sub(before) as f64 / granted;
             let key = "broker_bytes_per_filter";
-            report.number(key, "broker's memory per filter, bytes", bytes, 1);
+            report.add_number(key, "broker memory per filter, bytes", bytes, 1);
         }
         if let Some((before, after)) = before.1.zip(after.1) {
-            let used = after - before;
-            report.number("broker_cpu_s", "broker's processor time, s", used, 2);
+            let cpu_used = after - before;
+            report.add_number("broker_cpu_s", "broker CPU time, s", cpu_used, 2);
             let key = "broker_cpu_us_per_subscribe";
-            report.number(key, "of it per filter, µs", used / granted * 1e6, 2);
+            report.add_number(
+                key,
+                "broker CPU time per filter, µs",
+                cpu_used / granted * 1e6,
+                2,
+            );
         }
-        let own = after.2 - before.2;
-        report.number("own_cpu_s", "own processor time, s", own, 2);
-        swarm.drop_all(&mut fleet, true)?;
+        let generator_cpu = after.2 - before.2;
+        report.add_number("own_cpu_s", "generator CPU time, s", generator_cpu, 2);
+        group.close_all(&mut pool, true)?;
         Ok(report)
     }
 }
 
-fn filter(number: usize) -> String {
-    let site = number % 1_000;
-    format!("quorate-bench/site-{site:03}/device-{number:06}/state")
+fn unique_filter(index: usize) -> String {
+    let site = index % 1_000;
+    format!("quorate-bench/site-{site:03}/device-{index:06}/state")
 }

@@ -1,69 +1,74 @@
-use super::super::seen_once::SeenOnce;
-use super::super::sequence::Arrival;
-use super::super::stamp::Stamp;
+//! End-to-end flow control for the load generator. Publishers pause while their subscribers lag by
+//! a full window, so the broker never has a reason to drop messages.
 
-/// Publishers and those who subscribe to them: what was sent, what has come, and how
-/// much more may be sent before more has come.
+use super::super::payload_header::PayloadHeader;
+use super::super::sequence::Arrival;
+use super::super::sequence_set::SequenceSet;
+
+/// Delivery accounting for a group of publishers and their subscribers.
 #[derive(Clone, Debug)]
 pub struct Flow {
-    delivery: Delivery,
+    mode: DeliveryMode,
+    /// Maximum number of outstanding deliveries, counted like `expected`.
     window: u64,
-    /// Of each subscriber, or, unless each gets all, of all together.
+    /// Deliveries expected so far: per subscriber for `AllSubscribers`, otherwise in total.
     expected: u64,
-    /// By each subscriber: what came and, with QoS 2, was released by the broker. Until
-    /// then the broker may not have read that it came, and would be pushed without end.
-    settled: Vec<u64>,
-    settled_total: u64,
+    /// Completed deliveries per subscriber. A QoS 2 delivery completes only on PUBREL: until then
+    /// the broker may not have read the PUBREC, and its pending state could grow without bound.
+    completed: Vec<u64>,
+    completed_total: u64,
     arrived_total: u64,
-    room: u64,
+    credit: u64,
 }
 
-/// Who gets a message.
+/// Which subscribers of a flow receive a message.
 #[derive(Clone, Debug)]
-pub enum Delivery {
-    /// Each subscriber of the flow.
-    Each,
-    /// One of them; seen are those of each publisher, the first of which has this number.
-    One {
+pub enum DeliveryMode {
+    /// Every subscriber receives every message.
+    AllSubscribers,
+    /// Exactly one subscriber does. `seen[i]` holds the messages received from publisher
+    /// `first_publisher + i`.
+    SharedSubscription {
         first_publisher: u32,
-        seen: Vec<SeenOnce>,
+        seen: Vec<SequenceSet>,
     },
-    /// As many as the message says.
-    Some,
+    /// The number of receivers varies and is passed to `on_publish`.
+    PerMessage,
 }
 
 impl Flow {
-    pub fn new(delivery: Delivery, subscribers: usize, window: u64) -> Self {
+    pub fn new(mode: DeliveryMode, subscribers: usize, window: u64) -> Self {
         Self {
-            delivery,
+            mode,
             window: window.max(1),
             expected: 0,
-            settled: vec![0; subscribers],
-            settled_total: 0,
+            completed: vec![0; subscribers],
+            completed_total: 0,
             arrived_total: 0,
-            room: 0,
+            credit: 0,
         }
     }
 
     pub fn on_publish(&mut self, deliveries: u32) {
-        let more = match self.delivery {
-            Delivery::Each | Delivery::One { .. } => 1,
-            Delivery::Some => u64::from(deliveries),
+        let added = match self.mode {
+            DeliveryMode::AllSubscribers | DeliveryMode::SharedSubscription { .. } => 1,
+            DeliveryMode::PerMessage => u64::from(deliveries),
         };
-        self.expected += more;
-        self.room = self.room.saturating_sub(more);
+        self.expected += added;
+        self.credit = self.credit.saturating_sub(added);
     }
 
-    /// What an arrival means, in the light of what the others got.
+    /// Records a received message and returns its final classification. In a shared subscription, a
+    /// message that another subscriber already received is a duplicate.
     #[inline]
-    pub fn on_arrival(&mut self, stamp: Stamp, arrival: Arrival) -> Arrival {
-        if let Delivery::One {
+    pub fn on_arrival(&mut self, header: PayloadHeader, arrival: Arrival) -> Arrival {
+        if let DeliveryMode::SharedSubscription {
             first_publisher,
             seen,
-        } = &mut self.delivery
+        } = &mut self.mode
         {
-            let publisher = (stamp.publisher - *first_publisher) as usize;
-            if !seen[publisher].insert(stamp.sequence) {
+            let publisher = (header.publisher - *first_publisher) as usize;
+            if !seen[publisher].insert(header.sequence) {
                 return Arrival::Duplicate;
             }
         }
@@ -71,51 +76,59 @@ impl Flow {
         arrival
     }
 
-    /// One of the subscribers is done with a message.
+    /// Records that the subscriber with this index has completed a delivery.
     #[inline]
-    pub fn on_settled(&mut self, place: usize) {
-        self.settled[place] += 1;
-        self.settled_total += 1;
+    pub fn on_completed(&mut self, subscriber: usize) {
+        self.completed[subscriber] += 1;
+        self.completed_total += 1;
     }
 
-    /// Messages that may still be sent; counted down by each that is.
-    pub const fn room(&self) -> u64 {
-        self.room
+    /// Returns how many more messages may be published before the window is full.
+    pub const fn credit(&self) -> u64 {
+        self.credit
     }
 
-    /// The largest number that can ever be sent at once.
+    /// Returns the window size, which is the largest possible credit.
     pub const fn window(&self) -> u64 {
         self.window
     }
 
-    /// Counts again how much has come.
-    pub fn update_room(&mut self) {
-        let settled = match self.delivery {
-            Delivery::Each => self.settled.iter().min().copied().unwrap_or(self.expected),
-            Delivery::One { .. } | Delivery::Some => self.settled_total,
+    /// Recomputes the credit from the deliveries completed so far.
+    pub fn update_credit(&mut self) {
+        let completed = match self.mode {
+            DeliveryMode::AllSubscribers => self
+                .completed
+                .iter()
+                .min()
+                .copied()
+                .unwrap_or(self.expected),
+            DeliveryMode::SharedSubscription { .. } | DeliveryMode::PerMessage => {
+                self.completed_total
+            }
         };
-        let behind = self.expected.saturating_sub(settled);
-        self.room = self.window.saturating_sub(behind);
+        let outstanding = self.expected.saturating_sub(completed);
+        self.credit = self.window.saturating_sub(outstanding);
     }
 
     pub fn is_complete(&self) -> bool {
-        self.settled_total >= self.expected_total()
+        self.completed_total >= self.expected_total()
     }
 
-    /// What the flow alone can tell is lost: with `Each`, the subscribers know it.
+    /// Returns the number of expected deliveries that have not arrived. For `AllSubscribers` this
+    /// is 0, because each subscriber tracks its own losses.
     pub fn lost(&self) -> u64 {
-        match self.delivery {
-            Delivery::Each => 0,
-            Delivery::One { .. } | Delivery::Some => {
+        match self.mode {
+            DeliveryMode::AllSubscribers => 0,
+            DeliveryMode::SharedSubscription { .. } | DeliveryMode::PerMessage => {
                 self.expected.saturating_sub(self.arrived_total)
             }
         }
     }
 
     fn expected_total(&self) -> u64 {
-        match self.delivery {
-            Delivery::Each => self.expected * self.settled.len() as u64,
-            Delivery::One { .. } | Delivery::Some => self.expected,
+        match self.mode {
+            DeliveryMode::AllSubscribers => self.expected * self.completed.len() as u64,
+            DeliveryMode::SharedSubscription { .. } | DeliveryMode::PerMessage => self.expected,
         }
     }
 }
@@ -124,72 +137,72 @@ impl Flow {
 mod tests {
     use super::*;
 
-    const STAMP: Stamp = Stamp {
+    const HEADER: PayloadHeader = PayloadHeader {
         publisher: 3,
         sequence: 0,
         sent_ns: 0,
     };
 
-    fn arrive(flow: &mut Flow, place: usize, sequence: u32) -> Arrival {
-        let stamp = Stamp { sequence, ..STAMP };
-        let arrival = flow.on_arrival(stamp, Arrival::InOrder);
+    fn deliver(flow: &mut Flow, subscriber: usize, sequence: u32) -> Arrival {
+        let header = PayloadHeader { sequence, ..HEADER };
+        let arrival = flow.on_arrival(header, Arrival::InOrder);
         if arrival != Arrival::Duplicate {
-            flow.on_settled(place);
+            flow.on_completed(subscriber);
         }
         arrival
     }
 
     #[test]
-    fn the_slowest_holds_the_publishers_back() {
-        let mut flow = Flow::new(Delivery::Each, 2, 3);
-        flow.update_room();
-        assert_eq!(flow.room(), 3);
+    fn slowest_subscriber_limits_credit() {
+        let mut flow = Flow::new(DeliveryMode::AllSubscribers, 2, 3);
+        flow.update_credit();
+        assert_eq!(flow.credit(), 3);
         (0..3).for_each(|_| flow.on_publish(1));
-        (0..3).for_each(|sequence| assert_eq!(arrive(&mut flow, 0, sequence), Arrival::InOrder));
-        flow.update_room();
-        assert_eq!((flow.room(), flow.is_complete()), (0, false));
-        arrive(&mut flow, 1, 0);
-        flow.update_room();
-        assert_eq!(flow.room(), 1);
-        arrive(&mut flow, 1, 1);
-        arrive(&mut flow, 1, 2);
+        (0..3).for_each(|sequence| assert_eq!(deliver(&mut flow, 0, sequence), Arrival::InOrder));
+        flow.update_credit();
+        assert_eq!((flow.credit(), flow.is_complete()), (0, false));
+        deliver(&mut flow, 1, 0);
+        flow.update_credit();
+        assert_eq!(flow.credit(), 1);
+        deliver(&mut flow, 1, 1);
+        deliver(&mut flow, 1, 2);
         assert!(flow.is_complete());
     }
 
     #[test]
-    fn a_group_gets_each_message_once() {
-        let delivery = Delivery::One {
+    fn shared_subscription_expects_each_message_once() {
+        let mode = DeliveryMode::SharedSubscription {
             first_publisher: 3,
-            seen: vec![SeenOnce::default()],
+            seen: vec![SequenceSet::default()],
         };
-        let mut flow = Flow::new(delivery, 2, 3);
+        let mut flow = Flow::new(mode, 2, 3);
         (0..2).for_each(|_| flow.on_publish(1));
-        assert_eq!(arrive(&mut flow, 0, 0), Arrival::InOrder);
-        assert_eq!(arrive(&mut flow, 1, 0), Arrival::Duplicate);
+        assert_eq!(deliver(&mut flow, 0, 0), Arrival::InOrder);
+        assert_eq!(deliver(&mut flow, 1, 0), Arrival::Duplicate);
         assert_eq!((flow.lost(), flow.is_complete()), (1, false));
-        assert_eq!(arrive(&mut flow, 1, 1), Arrival::InOrder);
+        assert_eq!(deliver(&mut flow, 1, 1), Arrival::InOrder);
         assert_eq!((flow.lost(), flow.is_complete()), (0, true));
     }
 
     #[test]
-    fn what_is_not_settled_takes_room() {
-        let mut flow = Flow::new(Delivery::Each, 1, 2);
+    fn incomplete_delivery_consumes_credit() {
+        let mut flow = Flow::new(DeliveryMode::AllSubscribers, 1, 2);
         flow.on_publish(1);
-        flow.on_arrival(STAMP, Arrival::InOrder);
-        flow.update_room();
-        assert_eq!((flow.room(), flow.is_complete()), (1, false));
-        flow.on_settled(0);
-        flow.update_room();
-        assert_eq!((flow.room(), flow.is_complete()), (2, true));
+        flow.on_arrival(HEADER, Arrival::InOrder);
+        flow.update_credit();
+        assert_eq!((flow.credit(), flow.is_complete()), (1, false));
+        flow.on_completed(0);
+        flow.update_credit();
+        assert_eq!((flow.credit(), flow.is_complete()), (2, true));
     }
 
     #[test]
-    fn a_message_says_how_many_get_it() {
-        let mut flow = Flow::new(Delivery::Some, 5, 10);
+    fn per_message_mode_counts_each_receiver() {
+        let mut flow = Flow::new(DeliveryMode::PerMessage, 5, 10);
         flow.on_publish(0);
         flow.on_publish(4);
-        arrive(&mut flow, 2, 0);
-        flow.update_room();
-        assert_eq!((flow.room(), flow.lost()), (7, 3));
+        deliver(&mut flow, 2, 0);
+        flow.update_credit();
+        assert_eq!((flow.credit(), flow.lost()), (7, 3));
     }
 }

@@ -1,22 +1,26 @@
-//! Clients that publish and clients that check what they get.
+//! The load generator's publishers and the subscribers that verify their messages.
 //!
 //! ```text
-//! Publisher --frames--> broker --messages--> Subscriber --arrivals--> Tally
+//! Publisher --PUBLISH--> broker --PUBLISH--> Subscriber --> Counters, latency
 //!     ^                                          |
-//!     `------- room in the window of their Flow <'
+//!     `------- credit in their Flow's window <---'
 //! ```
+//!
+//! `publisher` and `subscriber` hold per-client state, `flow` limits how far publishers run ahead
+//! of subscribers, `counters` holds the totals, and `run` drives the warm-up and the measurement.
 
+mod counters;
 mod flow;
 mod publisher;
 mod run;
 mod subscriber;
-mod tally;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-pub use flow::{Delivery, Flow};
+pub use counters::Counters;
+pub use flow::{DeliveryMode, Flow};
 pub use publisher::{Message, Publisher};
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::encode;
@@ -24,22 +28,22 @@ use quorate_mqtt::packet::{Acknowledgement, Disconnect, Packet, Publish};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-pub use run::{Measured, Rules, measure};
-pub use subscriber::{Check, Subscriber};
-pub use tally::Tally;
+pub use run::{Measurement, RunLimits, measure};
+pub use subscriber::{SequenceCheck, Subscriber};
 
-use super::fleet::Fleet;
+use super::handler::{ClientHandler, CloseCause};
 use super::histogram::Histogram;
 use super::options::Target;
+use super::payload_header::PayloadHeader;
+use super::pool::ConnectionPool;
 use super::progress::{Goal, Progress};
 use super::schedule::Schedule;
-use super::script::{CloseCause, Script};
 use super::sequence::Arrival;
-use super::stamp::Stamp;
 
-const SET_UP_PATIENCE: Duration = Duration::from_secs(30);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Subscribers are the clients from 0 on, publishers come behind them.
+/// All publishers and subscribers of a scenario. In the connection pool, the subscribers are
+/// indexed from 0 and the publishers follow them.
 #[derive(Debug)]
 pub struct Traffic {
     target: Target,
@@ -47,26 +51,28 @@ pub struct Traffic {
     subscribers: Vec<Subscriber>,
     publishers: Vec<Publisher>,
     flows: Vec<Flow>,
-    pace: Pace,
-    tally: Tally,
+    pacing: Pacing,
+    counters: Counters,
     latency: Histogram,
-    ready: usize,
-    /// They have said goodbye, so the broker may close their connections.
-    is_leaving: bool,
-    /// Who begins, so that each comes first in turn.
+    /// Number of connected publishers plus subscribers whose filters have all been granted.
+    ready_clients: usize,
+    /// Set once DISCONNECT is sent, after which a closed connection is not a failure.
+    is_disconnecting: bool,
+    /// The publisher that sends first in the next `publish_pending` call; rotates for fairness.
     first_publisher: usize,
 }
 
-/// When a message is sent.
+/// Determines when messages are sent.
 #[derive(Clone, Debug)]
-pub enum Pace {
-    /// As soon as the window and what is in flight allow it; so many at once with QoS 0.
-    Credit { burst: u32 },
-    /// At a fixed rate, by the publishers in turn.
-    Scheduled {
+pub enum Pacing {
+    /// As fast as the flow window and the in-flight limit allow; `burst` messages at a time at QoS
+    /// 0.
+    Windowed { burst: u32 },
+    /// At a fixed total rate, round-robin over the publishers.
+    FixedRate {
         schedule: Schedule,
-        /// Never sleeps, so that no message waits for the generator to wake up.
-        spins: bool,
+        /// Poll without sleeping, so that the generator's wake-up time does not add to the latency.
+        busy_poll: bool,
     },
 }
 
@@ -83,82 +89,89 @@ impl Traffic {
             subscribers,
             publishers,
             flows,
-            pace: Pace::Credit { burst: 1 },
-            tally: Tally::default(),
+            pacing: Pacing::Windowed { burst: 1 },
+            counters: Counters::default(),
             latency: Histogram::default(),
-            ready: 0,
-            is_leaving: false,
+            ready_clients: 0,
+            is_disconnecting: false,
             first_publisher: 0,
         }
     }
 
-    pub fn set_pace(&mut self, pace: Pace) {
-        self.pace = pace;
+    pub fn set_pacing(&mut self, pacing: Pacing) {
+        self.pacing = pacing;
     }
 
-    pub fn clients(&self) -> usize {
+    pub fn client_count(&self) -> usize {
         self.subscribers.len() + self.publishers.len()
     }
 
-    pub fn subscribers(&self) -> usize {
+    pub fn subscriber_count(&self) -> usize {
         self.subscribers.len()
     }
 
-    pub fn publishers(&self) -> usize {
+    pub fn publisher_count(&self) -> usize {
         self.publishers.len()
     }
 
-    pub fn tally(&self) -> &Tally {
-        &self.tally
+    pub fn counters(&self) -> &Counters {
+        &self.counters
     }
 
     pub fn latency(&self) -> &Histogram {
         &self.latency
     }
 
-    /// What was published and never came.
+    /// Returns the number of expected deliveries that have not arrived.
     pub fn lost(&self) -> u64 {
-        let tracked = self.subscribers.iter();
-        let tracked: u64 = tracked.map(|it| it.check.lost(&self.publishers)).sum();
-        let by_flows: u64 = self.flows.iter().map(Flow::lost).sum();
-        tracked + by_flows
+        let subscribers = self.subscribers.iter();
+        let lost_by_subscribers: u64 = subscribers
+            .map(|subscriber| subscriber.check.lost(&self.publishers))
+            .sum();
+        let lost_by_flows: u64 = self.flows.iter().map(Flow::lost).sum();
+        lost_by_subscribers + lost_by_flows
     }
 
-    /// Connects and subscribes all, subscribers first.
-    pub fn set_up(&mut self, fleet: &mut Fleet) -> Result<()> {
-        let subscribers = self.subscribers.len();
-        let filters = self.subscribers.iter().map(|it| it.subscribing.filters());
-        let steps = self.clients() + filters.sum::<usize>();
-        let mut progress = Progress::towards(Goal::Count(steps as u64));
-        self.connect(fleet, 0..subscribers, &mut progress)?;
-        self.connect(fleet, subscribers..self.clients(), &mut progress)
+    /// Connects and subscribes all subscribers, then connects the publishers.
+    pub fn set_up(&mut self, pool: &mut ConnectionPool) -> Result<()> {
+        let subscriber_count = self.subscribers.len();
+        let filter_counts = self
+            .subscribers
+            .iter()
+            .map(|subscriber| subscriber.subscriptions.filter_count());
+        let steps = self.client_count() + filter_counts.sum::<usize>();
+        let mut progress = Progress::new(Goal::Count(steps as u64));
+        self.connect(pool, 0..subscriber_count, &mut progress)?;
+        self.connect(pool, subscriber_count..self.client_count(), &mut progress)
     }
 
     fn connect(
         &mut self,
-        fleet: &mut Fleet,
+        pool: &mut ConnectionPool,
         clients: Range<usize>,
         progress: &mut Progress,
     ) -> Result<()> {
-        let mut next = clients.start;
-        let mut last = (self.ready, Instant::now());
-        while self.ready < clients.end {
-            while next < clients.end && next - self.ready < self.target.concurrent.max(1) {
-                fleet.open(next)?;
-                next += 1;
+        let mut next_client = clients.start;
+        let mut last_progress = (self.ready_clients, Instant::now());
+        while self.ready_clients < clients.end {
+            while next_client < clients.end
+                && next_client - self.ready_clients < self.target.concurrent.max(1)
+            {
+                pool.open(next_client)?;
+                next_client += 1;
             }
-            fleet.turn(self, Some(Duration::from_millis(100)))?;
-            if let Some(failure) = self.tally.first_failure() {
-                bail!("{failure}, while the clients connected and subscribed");
+            pool.turn(self, Some(Duration::from_millis(100)))?;
+            if let Some(failure) = self.counters.first_failure() {
+                bail!("{failure} (while connecting and subscribing)");
             }
-            let (ready, granted) = (self.ready, self.subscriptions_granted());
-            progress.show((ready + granted) as u64, || {
-                format!("{ready} clients are in, {granted} filters subscribed")
+            let (ready_clients, granted) = (self.ready_clients, self.subscriptions_granted());
+            progress.update((ready_clients + granted) as u64, || {
+                format!("{ready_clients} clients ready, {granted} filters subscribed")
             });
-            if ready + granted > last.0 {
-                last = (ready + granted, Instant::now());
-            } else if last.1.elapsed() > SET_UP_PATIENCE {
-                bail!("the broker did not answer a CONNECT or SUBSCRIBE for 30 s");
+            if ready_clients + granted > last_progress.0 {
+                last_progress = (ready_clients + granted, Instant::now());
+            } else if last_progress.1.elapsed() > SETUP_TIMEOUT {
+                bail!("no response to CONNECT or SUBSCRIBE for 30 s");
             }
         }
         Ok(())
@@ -166,81 +179,86 @@ impl Traffic {
 
     fn subscriptions_granted(&self) -> usize {
         let subscribers = self.subscribers.iter();
-        subscribers.map(|it| it.subscribing.granted()).sum()
+        subscribers
+            .map(|subscriber| subscriber.subscriptions.granted())
+            .sum()
     }
 
-    /// Says goodbye, and hangs up.
-    pub fn tear_down(&mut self, fleet: &mut Fleet) -> Result<()> {
-        self.is_leaving = true;
-        let goodbye = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
-        for client in 0..self.clients() {
-            if let Some(out) = fleet.outbox(client) {
-                encode(self.version, &goodbye, out);
+    /// Sends DISCONNECT on all connections and closes them.
+    pub fn tear_down(&mut self, pool: &mut ConnectionPool) -> Result<()> {
+        self.is_disconnecting = true;
+        let disconnect = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
+        for client in 0..self.client_count() {
+            if let Some(out) = pool.output_buffer(client) {
+                encode(self.version, &disconnect, out);
             }
         }
-        fleet.turn(self, Some(Duration::ZERO))?;
-        (0..self.clients()).for_each(|client| fleet.close(client));
+        pool.turn(self, Some(Duration::ZERO))?;
+        (0..self.client_count()).for_each(|client| pool.close(client));
         Ok(())
     }
 
-    /// Publishes what may go out now, at most `most` messages.
-    pub fn pump(&mut self, fleet: &mut Fleet, most: u64) {
-        let now_ns = fleet.now_ns();
-        let burst = match &mut self.pace {
-            Pace::Credit { burst } => *burst,
-            Pace::Scheduled { schedule, .. } => {
-                let waiting = self.publishers.iter().map(|it| it.waiting.len() as u64);
-                let left = most.saturating_sub(waiting.sum());
-                for _ in 0..left {
-                    let Some((number, intended_ns)) = schedule.pop_due(now_ns) else {
+    /// Publishes as many messages as the pacing allows now, up to `max_messages`.
+    pub fn publish_pending(&mut self, pool: &mut ConnectionPool, max_messages: u64) {
+        let now_ns = pool.now_ns();
+        let burst = match &mut self.pacing {
+            Pacing::Windowed { burst } => *burst,
+            Pacing::FixedRate { schedule, .. } => {
+                let queued = self
+                    .publishers
+                    .iter()
+                    .map(|publisher| publisher.queued.len() as u64);
+                let remaining = max_messages.saturating_sub(queued.sum());
+                for _ in 0..remaining {
+                    let Some((message_index, intended_ns)) = schedule.pop_due(now_ns) else {
                         break;
                     };
-                    let place = number as usize % self.publishers.len();
-                    self.publishers[place].waiting.push_back(intended_ns);
+                    let index = message_index as usize % self.publishers.len();
+                    self.publishers[index].queued.push_back(intended_ns);
                 }
-                return self.send_waiting(fleet);
+                return self.send_queued(pool);
             }
         };
-        self.flows.iter_mut().for_each(Flow::update_room);
-        let count = self.publishers.len();
-        let mut left = most;
-        for step in 0..count {
-            let place = (self.first_publisher + step) % count;
-            let publisher = &mut self.publishers[place];
-            let flow = &mut self.flows[publisher.flow];
-            let number = publisher.may_send(burst, flow).min(left);
-            if number == 0 {
+        self.flows.iter_mut().for_each(Flow::update_credit);
+        let publisher_count = self.publishers.len();
+        let mut remaining = max_messages;
+        for offset in 0..publisher_count {
+            let index = (self.first_publisher + offset) % publisher_count;
+            let publisher = &mut self.publishers[index];
+            let flow = &mut self.flows[publisher.flow_index];
+            let batch_size = publisher.send_budget(burst, flow).min(remaining);
+            if batch_size == 0 {
                 continue;
             }
-            if let Some(out) = fleet.outbox(self.subscribers.len() + place) {
-                (0..number).for_each(|_| publisher.send(now_ns, flow, out));
-                left -= number;
-                self.tally.published += number;
+            if let Some(out) = pool.output_buffer(self.subscribers.len() + index) {
+                (0..batch_size).for_each(|_| publisher.send(now_ns, flow, out));
+                remaining -= batch_size;
+                self.counters.published += batch_size;
             }
         }
-        self.first_publisher = (self.first_publisher + 1) % count.max(1);
+        self.first_publisher = (self.first_publisher + 1) % publisher_count.max(1);
     }
 
-    /// What is due and could not go out yet, now if it can.
-    fn send_waiting(&mut self, fleet: &mut Fleet) {
-        let first = self.subscribers.len();
-        for (place, publisher) in self.publishers.iter_mut().enumerate() {
-            if publisher.waiting.is_empty() || !publisher.can_send() {
+    /// Sends queued fixed-rate messages, as far as packet IDs and socket buffers allow.
+    fn send_queued(&mut self, pool: &mut ConnectionPool) {
+        let first_client = self.subscribers.len();
+        for (index, publisher) in self.publishers.iter_mut().enumerate() {
+            if publisher.queued.is_empty() || !publisher.can_send() {
                 continue;
             }
-            let Some(out) = fleet.outbox(first + place) else {
+            let Some(out) = pool.output_buffer(first_client + index) else {
                 continue;
             };
             while publisher.can_send()
-                && let Some(intended_ns) = publisher.waiting.pop_front()
+                && let Some(intended_ns) = publisher.queued.pop_front()
             {
-                publisher.send(intended_ns, &mut self.flows[publisher.flow], out);
-                self.tally.published += 1;
+                publisher.send(intended_ns, &mut self.flows[publisher.flow_index], out);
+                self.counters.published += 1;
             }
         }
     }
 
-    /// Everything that was published has come, and all is acknowledged.
+    /// Whether every published message has been acknowledged and delivered.
     pub fn is_complete(&self) -> bool {
         self.publishers.iter().all(Publisher::is_idle) && self.flows.iter().all(Flow::is_complete)
     }
@@ -252,29 +270,30 @@ impl Traffic {
         now_ns: u64,
         out: &mut Vec<u8>,
     ) -> Result<(), CloseCause> {
-        let stamp = Stamp::from_payload(publish.payload).ok_or(CloseCause::ForeignMessage)?;
+        let header =
+            PayloadHeader::from_payload(publish.payload).ok_or(CloseCause::UnknownMessage)?;
         let subscriber = &mut self.subscribers[client];
-        let flow = &mut self.flows[subscriber.flow];
-        let arrival = subscriber.check.on_arrival(stamp);
-        let arrival = arrival.ok_or(CloseCause::ForeignMessage)?;
-        match flow.on_arrival(stamp, arrival) {
+        let flow = &mut self.flows[subscriber.flow_index];
+        let arrival = subscriber.check.on_arrival(header);
+        let arrival = arrival.ok_or(CloseCause::UnknownMessage)?;
+        match flow.on_arrival(header, arrival) {
             Arrival::Duplicate if publish.duplicate && publish.qos == QoS::AtLeastOnce => {
-                self.tally.redelivered += 1;
+                self.counters.redelivered += 1;
             }
-            Arrival::Duplicate => self.tally.duplicated += 1,
+            Arrival::Duplicate => self.counters.duplicated += 1,
             arrival => {
-                self.tally.delivered += 1;
-                self.tally.out_of_order += u64::from(arrival == Arrival::Late);
-                self.latency.record(now_ns.saturating_sub(stamp.sent_ns));
+                self.counters.delivered += 1;
+                self.counters.out_of_order += u64::from(arrival == Arrival::OutOfOrder);
+                self.latency.record(now_ns.saturating_sub(header.sent_ns));
                 if publish.qos != QoS::ExactlyOnce {
-                    flow.on_settled(subscriber.place);
+                    flow.on_completed(subscriber.index_in_flow);
                 }
             }
         }
         let version = self.version;
         match (publish.qos, publish.packet_id) {
-            (QoS::AtLeastOnce, Some(id)) => answer(version, Packet::PubAck, id, out),
-            (QoS::ExactlyOnce, Some(id)) => answer(version, Packet::PubRec, id, out),
+            (QoS::AtLeastOnce, Some(id)) => write_ack(version, Packet::PubAck, id, out),
+            (QoS::ExactlyOnce, Some(id)) => write_ack(version, Packet::PubRec, id, out),
             _ => {}
         }
         Ok(())
@@ -290,29 +309,29 @@ impl Traffic {
         let subscriber = &mut self.subscribers[client];
         match packet {
             Packet::Publish(publish) => return self.on_message(client, publish, now_ns, out),
-            Packet::PubRel(release) => {
-                answer(self.version, Packet::PubComp, release.packet_id, out);
-                self.flows[subscriber.flow].on_settled(subscriber.place);
+            Packet::PubRel(pubrel) => {
+                write_ack(self.version, Packet::PubComp, pubrel.packet_id, out);
+                self.flows[subscriber.flow_index].on_completed(subscriber.index_in_flow);
             }
             Packet::ConnAck(_) => {
-                subscriber.subscribing.write_next(self.version, out);
+                subscriber.subscriptions.write_next(self.version, out);
             }
             Packet::SubAck(suback) => {
-                subscriber.subscribing.on_suback(suback)?;
-                if subscriber.subscribing.is_done() {
-                    self.ready += 1;
+                subscriber.subscriptions.on_suback(suback)?;
+                if subscriber.subscriptions.is_done() {
+                    self.ready_clients += 1;
                 } else {
-                    subscriber.subscribing.write_next(self.version, out);
+                    subscriber.subscriptions.write_next(self.version, out);
                 }
             }
-            other => return Err(CloseCause::Packet(other.name())),
+            other => return Err(CloseCause::UnexpectedPacket(other.name())),
         }
         Ok(())
     }
 }
 
-/// Appends an acknowledgement that everything went well.
-pub(in crate::load) fn answer(
+/// Appends a successful acknowledgement; `packet` selects the type, such as `Packet::PubAck`.
+pub(in crate::load) fn write_ack(
     version: Version,
     packet: impl FnOnce(Acknowledgement<'static>) -> Packet<'static>,
     id: PacketId,
@@ -322,11 +341,11 @@ pub(in crate::load) fn answer(
     encode(version, &packet(acknowledgement), out);
 }
 
-impl Script for Traffic {
+impl ClientHandler for Traffic {
     fn on_open(&mut self, client: usize, out: &mut Vec<u8>) {
         let client_id = match client.checked_sub(self.subscribers.len()) {
             None => &self.subscribers[client].client_id,
-            Some(place) => &self.publishers[place].client_id,
+            Some(index) => &self.publishers[index].client_id,
         };
         self.target.write_connect(client_id, out);
     }
@@ -341,7 +360,7 @@ impl Script for Traffic {
     ) -> Result<(), CloseCause> {
         match packet {
             Packet::ConnAck(connack) if connack.reason.is_error() => {
-                return Err(CloseCause::Refused(connack.reason));
+                return Err(CloseCause::ConnectRefused(connack.reason));
             }
             Packet::Disconnect(disconnect) => {
                 return Err(CloseCause::Disconnected(disconnect.reason));
@@ -350,18 +369,18 @@ impl Script for Traffic {
         }
         match client.checked_sub(self.subscribers.len()) {
             None => self.on_subscriber_packet(client, packet, now_ns, out),
-            Some(place) => {
+            Some(index) => {
                 if let Packet::ConnAck(_) = packet {
-                    self.ready += 1;
+                    self.ready_clients += 1;
                 }
-                self.publishers[place].on_packet(self.version, packet, out)
+                self.publishers[index].on_packet(self.version, packet, out)
             }
         }
     }
 
     fn on_close(&mut self, client: usize, cause: CloseCause) {
-        if !self.is_leaving {
-            self.tally.on_close(client, &cause);
+        if !self.is_disconnecting {
+            self.counters.on_close(client, &cause);
         }
     }
 }

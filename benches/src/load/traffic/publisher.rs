@@ -1,59 +1,63 @@
+//! A publishing client of the load generator: numbers its messages and runs the sender's side of
+//! the QoS 1 and QoS 2 handshakes.
+
 use std::collections::VecDeque;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Acknowledgement, Packet};
 use quorate_mqtt::version::Version;
 
-use super::super::packet_ids::{PacketIds, Step};
-use super::super::script::CloseCause;
-use super::super::stamp::Stamp;
+use super::super::handler::CloseCause;
+use super::super::packet_ids::{AckState, PacketIds};
+use super::super::payload_header::PayloadHeader;
 use super::super::template::PublishTemplate;
-use super::answer;
 use super::flow::Flow;
+use super::write_ack;
 
-/// A client that publishes its messages over and over, in turn.
+/// A client that publishes a fixed list of messages in a cycle.
 #[derive(Clone, Debug)]
 pub struct Publisher {
     pub client_id: String,
-    pub flow: usize,
-    number: u32,
+    pub flow_index: usize,
+    /// Identifies this publisher in payload headers.
+    id: u32,
     qos: QoS,
     messages: Vec<Message>,
     packet_ids: PacketIds,
     published: u32,
-    /// The intended times of what is due and not sent; no longer than the run's rate
-    /// times its duration.
-    pub(super) waiting: VecDeque<u64>,
+    /// Scheduled send times of fixed-rate messages that are due but not yet sent. Bounded by the
+    /// run's rate times its duration.
+    pub(super) queued: VecDeque<u64>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Message {
     pub template: PublishTemplate,
-    /// How many subscribers get it, for a flow that needs to be told.
+    /// Number of subscribers that receive this message; used only by `DeliveryMode::PerMessage`.
     pub deliveries: u32,
 }
 
 impl Publisher {
     /// # Panics
-    /// If there is no message, or if they differ in their QoS.
+    /// If `messages` is empty or its messages differ in QoS.
     pub fn new(
         client_id: String,
-        number: u32,
-        flow: usize,
+        id: u32,
+        flow_index: usize,
         messages: Vec<Message>,
         inflight: u16,
     ) -> Self {
         let qos = messages[0].template.qos();
-        assert!(messages.iter().all(|one| one.template.qos() == qos));
+        assert!(messages.iter().all(|message| message.template.qos() == qos));
         Self {
             client_id,
-            flow,
-            number,
+            flow_index,
+            id,
             qos,
             messages,
             packet_ids: PacketIds::new(inflight),
             published: 0,
-            waiting: VecDeque::new(),
+            queued: VecDeque::new(),
         }
     }
 
@@ -62,42 +66,42 @@ impl Publisher {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.packet_ids.in_flight() == 0 && self.waiting.is_empty()
+        self.packet_ids.in_flight() == 0 && self.queued.is_empty()
     }
 
     pub(super) fn can_send(&self) -> bool {
-        self.qos == QoS::AtMostOnce || self.packet_ids.free() > 0
+        self.qos == QoS::AtMostOnce || self.packet_ids.available() > 0
     }
 
-    /// How many messages to send now: a whole burst with QoS 0, else what may still be
-    /// in flight.
-    pub(super) fn may_send(&self, burst: u32, flow: &Flow) -> u64 {
-        let room = flow.room();
+    /// Returns how many messages to send now, within the flow's credit: a full burst or none at QoS
+    /// 0, otherwise as many as there are free packet IDs.
+    pub(super) fn send_budget(&self, burst: u32, flow: &Flow) -> u64 {
+        let credit = flow.credit();
         if self.qos != QoS::AtMostOnce {
-            return room.min(self.packet_ids.free() as u64);
+            return credit.min(self.packet_ids.available() as u64);
         }
         let burst = u64::from(burst).min(flow.window());
-        if room < burst { 0 } else { burst }
+        if credit < burst { 0 } else { burst }
     }
 
-    /// Appends the next message.
+    /// Appends the next message to `out`.
     ///
     /// # Panics
-    /// If it cannot send, in debug builds.
+    /// In debug builds, if `can_send` is false.
     #[inline]
     pub(super) fn send(&mut self, sent_ns: u64, flow: &mut Flow, out: &mut Vec<u8>) {
         let message = &self.messages[self.published as usize % self.messages.len()];
         let packet_id = match self.qos {
             QoS::AtMostOnce => None,
-            QoS::AtLeastOnce => self.packet_ids.take(Step::PubAck),
-            QoS::ExactlyOnce => self.packet_ids.take(Step::PubRec),
+            QoS::AtLeastOnce => self.packet_ids.allocate(AckState::PubAck),
+            QoS::ExactlyOnce => self.packet_ids.allocate(AckState::PubRec),
         };
-        let stamp = Stamp {
-            publisher: self.number,
+        let header = PayloadHeader {
+            publisher: self.id,
             sequence: self.published,
             sent_ns,
         };
-        message.template.write(packet_id, stamp, out);
+        message.template.write(packet_id, header, out);
         flow.on_publish(message.deliveries);
         self.published += 1;
     }
@@ -110,32 +114,30 @@ impl Publisher {
     ) -> Result<(), CloseCause> {
         match packet {
             Packet::ConnAck(connack) => {
-                if let Some(maximum) = connack.offer.receive_maximum {
+                if let Some(maximum) = connack.capabilities.receive_maximum {
                     self.packet_ids.limit(maximum.get());
                 }
             }
-            Packet::PubAck(ack) => self.advance(ack, Step::PubAck, Step::Free)?,
+            Packet::PubAck(ack) => self.on_ack(ack, AckState::PubAck, AckState::Free)?,
             Packet::PubRec(ack) => {
-                self.advance(ack, Step::PubRec, Step::PubComp)?;
-                answer(version, Packet::PubRel, ack.packet_id, out);
+                self.on_ack(ack, AckState::PubRec, AckState::PubComp)?;
+                write_ack(version, Packet::PubRel, ack.packet_id, out);
             }
-            Packet::PubComp(ack) => self.advance(ack, Step::PubComp, Step::Free)?,
-            other => return Err(CloseCause::Packet(other.name())),
+            Packet::PubComp(ack) => self.on_ack(ack, AckState::PubComp, AckState::Free)?,
+            other => return Err(CloseCause::UnexpectedPacket(other.name())),
         }
         Ok(())
     }
 
-    fn advance(
+    fn on_ack(
         &mut self,
-        acknowledgement: &Acknowledgement<'_>,
-        from: Step,
-        to: Step,
+        ack: &Acknowledgement<'_>,
+        from: AckState,
+        to: AckState,
     ) -> Result<(), CloseCause> {
-        if acknowledgement.reason.is_error() {
-            return Err(CloseCause::MessageRefused(acknowledgement.reason));
+        if ack.reason.is_error() {
+            return Err(CloseCause::MessageRefused(ack.reason));
         }
-        Ok(self
-            .packet_ids
-            .advance(acknowledgement.packet_id, from, to)?)
+        Ok(self.packet_ids.advance(ack.packet_id, from, to)?)
     }
 }

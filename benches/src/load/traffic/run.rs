@@ -1,118 +1,131 @@
+//! Runs the phases of a message load (warm-up, measurement, draining) and returns the message
+//! counts and CPU time of the measured interval.
+
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::super::fleet::Fleet;
-use super::super::options::{Messages, Target};
-use super::super::process::Process;
+use super::super::options::{PublishOptions, Target};
+use super::super::pool::ConnectionPool;
+use super::super::process::ProcessSet;
 use super::super::progress::{Goal, Progress};
-use super::{Pace, Tally, Traffic};
+use super::{Counters, Pacing, Traffic};
 
-/// How long the last messages may be on their way without any arriving.
-const PATIENCE: Duration = Duration::from_secs(10);
-const LONGEST_SLEEP: Duration = Duration::from_millis(50);
+/// A phase is abandoned if no message arrives for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// When a run is over.
+/// How long the warm-up and the measurement last.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
+pub struct RunLimits {
     pub warm_up: Duration,
     pub duration: Duration,
-    /// Counts instead of the duration.
+    /// If set, the measurement ends after this many messages and `duration` is ignored.
     pub messages: Option<u64>,
 }
 
-/// What was seen at one moment.
+/// The counters and CPU times at one instant.
 #[derive(Clone, Debug)]
-struct Moment {
-    at: Instant,
-    tally: Tally,
+struct Snapshot {
+    time: Instant,
+    counters: Counters,
     broker_cpu_s: Option<f64>,
-    own_cpu_s: f64,
+    generator_cpu_s: f64,
 }
 
-/// What lies between the end of the warm-up and the end of the measured time.
+/// Totals over the measured interval, which excludes the warm-up.
 #[derive(Clone, Copy, Debug)]
-pub struct Measured {
+pub struct Measurement {
     pub seconds: f64,
     pub published: u64,
     pub delivered: u64,
     pub broker_cpu_s: Option<f64>,
-    pub own_cpu_s: f64,
+    pub generator_cpu_s: f64,
 }
 
-impl Rules {
-    pub fn of(messages: &Messages) -> Self {
+impl RunLimits {
+    pub fn from_options(options: &PublishOptions) -> Self {
         Self {
-            warm_up: messages.warm_up_duration(),
-            duration: messages.duration(),
-            messages: messages.messages,
+            warm_up: options.warm_up_duration(),
+            duration: options.duration(),
+            messages: options.messages,
         }
     }
 }
 
-/// Publishes, measures, and waits for what is still on its way.
+/// Warms up, measures, and then waits for the messages still in flight.
 pub fn measure(
-    fleet: &mut Fleet,
+    pool: &mut ConnectionPool,
     traffic: &mut Traffic,
     target: &Target,
-    rules: Rules,
-) -> Result<Measured> {
-    let goal = match rules.messages {
+    limits: RunLimits,
+) -> Result<Measurement> {
+    let goal = match limits.messages {
         Some(messages) => Goal::Count(messages),
-        None => Goal::Time(rules.warm_up + rules.duration),
+        None => Goal::Time(limits.warm_up + limits.duration),
     };
-    let mut run = Run::new(fleet, traffic, goal);
-    let begin = Instant::now();
-    run.publish(u64::MAX, |_| begin.elapsed() >= rules.warm_up)?;
-    let start = Moment::now(run.traffic, target)?;
+    let mut run = Run::new(pool, traffic, goal);
+    let warm_up_start = Instant::now();
+    run.publish(u64::MAX, |_| warm_up_start.elapsed() >= limits.warm_up)?;
+    let start = Snapshot::capture(run.traffic, target)?;
     run.traffic.latency.clear();
-    let most = rules.messages.unwrap_or(u64::MAX);
-    let published = start.tally.published;
-    run.publish(most, |tally| match rules.messages {
-        Some(messages) => tally.published - published >= messages,
-        None => start.at.elapsed() >= rules.duration,
+    let max_messages = limits.messages.unwrap_or(u64::MAX);
+    let published_before = start.counters.published;
+    run.publish(max_messages, |counters| match limits.messages {
+        Some(messages) => counters.published - published_before >= messages,
+        None => start.time.elapsed() >= limits.duration,
     })?;
-    // A count of messages ends when they have come, a duration when it is over.
-    if rules.messages.is_some() {
+    // With a message count, the measurement includes delivering them all. With a duration, it ends
+    // on time.
+    if limits.messages.is_some() {
         run.drain()?;
     }
-    let end = Moment::now(run.traffic, target)?;
+    let end = Snapshot::capture(run.traffic, target)?;
     run.drain()?;
     Ok(end.since(&start))
 }
 
-/// The loop around a fleet that is set up.
+/// Drives the event loop once all clients are connected and subscribed.
 struct Run<'a> {
-    fleet: &'a mut Fleet,
+    pool: &'a mut ConnectionPool,
     traffic: &'a mut Traffic,
     progress: Progress,
-    timeout: Duration,
-    /// When a message came last, and how many had come then.
+    poll_timeout: Duration,
+    /// When the last message arrived, and the delivery count at that time.
     last_delivery: (Instant, u64),
 }
 
 impl<'a> Run<'a> {
-    fn new(fleet: &'a mut Fleet, traffic: &'a mut Traffic, goal: Goal) -> Self {
-        let timeout = match traffic.pace {
-            Pace::Scheduled { spins: true, .. } => Duration::ZERO,
-            Pace::Scheduled { spins: false, .. } => Duration::from_millis(1),
-            Pace::Credit { .. } => LONGEST_SLEEP,
+    fn new(pool: &'a mut ConnectionPool, traffic: &'a mut Traffic, goal: Goal) -> Self {
+        let poll_timeout = match traffic.pacing {
+            Pacing::FixedRate {
+                busy_poll: true, ..
+            } => Duration::ZERO,
+            Pacing::FixedRate {
+                busy_poll: false, ..
+            } => Duration::from_millis(1),
+            Pacing::Windowed { .. } => POLL_TIMEOUT,
         };
         Self {
-            fleet,
+            pool,
             traffic,
-            progress: Progress::towards(goal),
-            timeout,
+            progress: Progress::new(goal),
+            poll_timeout,
             last_delivery: (Instant::now(), 0),
         }
     }
 
-    /// Publishes at most so many messages, until it is over or nothing moves any more.
-    fn publish(&mut self, most: u64, mut is_over: impl FnMut(&Tally) -> bool) -> Result<()> {
-        let before = self.traffic.tally.published;
-        while !is_over(&self.traffic.tally) && !self.is_stuck() {
-            let left = most.saturating_sub(self.traffic.tally.published - before);
-            self.traffic.pump(self.fleet, left);
+    /// Publishes at most `max_messages`, until `is_finished` returns true or the run is stuck.
+    fn publish(
+        &mut self,
+        max_messages: u64,
+        mut is_finished: impl FnMut(&Counters) -> bool,
+    ) -> Result<()> {
+        let published_before = self.traffic.counters.published;
+        while !is_finished(&self.traffic.counters) && !self.is_stuck() {
+            let remaining =
+                max_messages.saturating_sub(self.traffic.counters.published - published_before);
+            self.traffic.publish_pending(self.pool, remaining);
             self.turn("publishing")?;
         }
         Ok(())
@@ -120,54 +133,60 @@ impl<'a> Run<'a> {
 
     fn drain(&mut self) -> Result<()> {
         while !self.traffic.is_complete() && !self.is_stuck() {
-            self.traffic.send_waiting(self.fleet);
+            self.traffic.send_queued(self.pool);
             self.turn("waiting for the last messages")?;
         }
         Ok(())
     }
 
-    fn turn(&mut self, what: &str) -> Result<()> {
-        self.fleet.turn(self.traffic, Some(self.timeout))?;
-        let delivered = self.traffic.tally.delivered;
+    fn turn(&mut self, phase: &str) -> Result<()> {
+        self.pool.turn(self.traffic, Some(self.poll_timeout))?;
+        let delivered = self.traffic.counters.delivered;
         if delivered != self.last_delivery.1 {
             self.last_delivery = (Instant::now(), delivered);
         }
-        let published = self.traffic.tally.published;
+        let published = self.traffic.counters.published;
         self.progress
-            .show(published, || format!("{what}: {delivered} delivered"));
+            .update(published, || format!("{phase}: {delivered} delivered"));
         Ok(())
     }
 
-    /// A lost connection breaks the run too: what it should have had would be awaited.
+    /// Whether deliveries have stalled or a connection has failed. After a failure, the run would
+    /// wait in vain for that connection's messages.
     fn is_stuck(&self) -> bool {
-        self.last_delivery.0.elapsed() > PATIENCE || self.traffic.tally.first_failure().is_some()
+        self.last_delivery.0.elapsed() > STALL_TIMEOUT
+            || self.traffic.counters.first_failure().is_some()
     }
 }
 
-impl Moment {
-    fn now(traffic: &Traffic, target: &Target) -> Result<Self> {
+impl Snapshot {
+    fn capture(traffic: &Traffic, target: &Target) -> Result<Self> {
         Ok(Self {
-            at: Instant::now(),
-            tally: traffic.tally.clone(),
-            broker_cpu_s: target.broker().map(Process::cpu_s).transpose()?,
-            own_cpu_s: Process::this().cpu_s()?,
+            time: Instant::now(),
+            counters: traffic.counters.clone(),
+            broker_cpu_s: target
+                .broker_processes()
+                .map(ProcessSet::cpu_s)
+                .transpose()?,
+            generator_cpu_s: ProcessSet::current().cpu_s()?,
         })
     }
 
-    fn since(&self, start: &Self) -> Measured {
-        let broker = self.broker_cpu_s.zip(start.broker_cpu_s);
-        Measured {
-            seconds: self.at.duration_since(start.at).as_secs_f64(),
-            published: self.tally.published - start.tally.published,
-            delivered: self.tally.delivered - start.tally.delivered,
-            broker_cpu_s: broker.map(|(end, start)| end - start),
-            own_cpu_s: self.own_cpu_s - start.own_cpu_s,
+    fn since(&self, start: &Self) -> Measurement {
+        let broker_cpu = self.broker_cpu_s.zip(start.broker_cpu_s);
+        Measurement {
+            seconds: self.time.duration_since(start.time).as_secs_f64(),
+            published: self.counters.published - start.counters.published,
+            delivered: self.counters.delivered - start.counters.delivered,
+            broker_cpu_s: broker_cpu.map(|(end, start)| end - start),
+            generator_cpu_s: self.generator_cpu_s - start.generator_cpu_s,
         }
     }
 }
 
-impl Measured {
-    /// The broker's processor time for a million of what was delivered, as far as known.
+impl Measurement {
+    /// Returns the broker's CPU seconds per million delivered messages, if its CPU time was
+    /// measured.
     pub fn broker_cpu_s_per_million(&self) -> Option<f64> {
         let per_message = self.broker_cpu_s? / self.delivered as f64;
         Some(per_message * 1e6)

@@ -1,68 +1,92 @@
-use super::super::sequence::{Arrival, CompleteTrack, SparseTrack};
-use super::super::stamp::Stamp;
-use super::super::subscribing::Subscribing;
+//! A subscribing client of the load generator, and its per-publisher checks for lost, duplicated
+//! and reordered messages.
+
+use super::super::payload_header::PayloadHeader;
+use super::super::sequence::{Arrival, CompleteTracker, SparseTracker};
+use super::super::subscribe_queue::SubscribeQueue;
 use super::publisher::Publisher;
 
-/// A client that subscribes and checks what it gets.
+/// A client that subscribes and verifies the messages it receives.
 #[derive(Clone, Debug)]
 pub struct Subscriber {
     pub client_id: String,
-    pub subscribing: Subscribing,
-    pub flow: usize,
-    /// Which of the flow's subscribers it is.
-    pub place: usize,
-    pub check: Check,
+    pub subscriptions: SubscribeQueue,
+    pub flow_index: usize,
+    /// Position among the subscribers of its `Flow`.
+    pub index_in_flow: usize,
+    pub check: SequenceCheck,
 }
 
-/// What is to be expected of the publishers from `first` on, one track for each.
+/// One sequence tracker for each publisher, with consecutive IDs starting at `first_publisher`.
 #[derive(Clone, Debug)]
-pub enum Check {
+pub enum SequenceCheck {
+    /// The subscriber should receive every message of these publishers.
     Complete {
-        first: u32,
-        tracks: Vec<CompleteTrack>,
+        first_publisher: u32,
+        trackers: Vec<CompleteTracker>,
     },
+    /// The subscriber receives only some messages, so gaps are allowed.
     Sparse {
-        first: u32,
-        tracks: Vec<SparseTrack>,
+        first_publisher: u32,
+        trackers: Vec<SparseTracker>,
     },
 }
 
-impl Check {
-    pub fn complete(first: u32, publishers: usize) -> Self {
-        let tracks = vec![CompleteTrack::default(); publishers];
-        Self::Complete { first, tracks }
+impl SequenceCheck {
+    pub fn complete(first_publisher: u32, publishers: usize) -> Self {
+        let trackers = vec![CompleteTracker::default(); publishers];
+        Self::Complete {
+            first_publisher,
+            trackers,
+        }
     }
 
-    pub fn sparse(first: u32, publishers: usize) -> Self {
-        let tracks = vec![SparseTrack::default(); publishers];
-        Self::Sparse { first, tracks }
+    pub fn sparse(first_publisher: u32, publishers: usize) -> Self {
+        let trackers = vec![SparseTracker::default(); publishers];
+        Self::Sparse {
+            first_publisher,
+            trackers,
+        }
     }
 
-    /// None for a message of somebody else's.
+    /// Classifies a received message. Returns `None` if it comes from an unexpected publisher.
     #[inline]
-    pub fn on_arrival(&mut self, stamp: Stamp) -> Option<Arrival> {
+    pub fn on_arrival(&mut self, header: PayloadHeader) -> Option<Arrival> {
         match self {
-            Self::Complete { first, tracks } => {
-                let place = stamp.publisher.checked_sub(*first)? as usize;
-                Some(tracks.get_mut(place)?.on_arrival(stamp.sequence))
+            Self::Complete {
+                first_publisher,
+                trackers,
+            } => {
+                let index = header.publisher.checked_sub(*first_publisher)? as usize;
+                Some(trackers.get_mut(index)?.on_arrival(header.sequence))
             }
-            Self::Sparse { first, tracks } => {
-                let place = stamp.publisher.checked_sub(*first)? as usize;
-                Some(tracks.get_mut(place)?.on_arrival(stamp.sequence))
+            Self::Sparse {
+                first_publisher,
+                trackers,
+            } => {
+                let index = header.publisher.checked_sub(*first_publisher)? as usize;
+                Some(trackers.get_mut(index)?.on_arrival(header.sequence))
             }
         }
     }
 
-    /// What never came of all that was published; a sparse check cannot tell.
+    /// Returns how many published messages have not arrived. A sparse check cannot tell and returns
+    /// 0.
     pub fn lost(&self, publishers: &[Publisher]) -> u64 {
-        let Self::Complete { first, tracks } = self else {
+        let Self::Complete {
+            first_publisher,
+            trackers,
+        } = self
+        else {
             return 0;
         };
-        let published = publishers[*first as usize..]
+        let published = publishers[*first_publisher as usize..]
             .iter()
             .map(Publisher::published);
-        let lost = tracks.iter().zip(published);
-        lost.map(|(track, published)| track.lost(published)).sum()
+        let pairs = trackers.iter().zip(published);
+        pairs
+            .map(|(tracker, published)| tracker.lost(published))
+            .sum()
     }
 }
 
@@ -71,18 +95,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_publisher_has_a_track_of_its_own() {
-        let mut check = Check::complete(4, 2);
-        let mut arrive = |publisher, sequence| {
-            check.on_arrival(Stamp {
+    fn publishers_are_tracked_separately() {
+        let mut check = SequenceCheck::complete(4, 2);
+        let mut receive = |publisher, sequence| {
+            check.on_arrival(PayloadHeader {
                 publisher,
                 sequence,
                 sent_ns: 0,
             })
         };
-        assert_eq!(arrive(4, 0), Some(Arrival::InOrder));
-        assert_eq!(arrive(5, 0), Some(Arrival::InOrder));
-        assert_eq!(arrive(5, 0), Some(Arrival::Duplicate));
-        assert_eq!((arrive(3, 0), arrive(6, 0)), (None, None));
+        assert_eq!(receive(4, 0), Some(Arrival::InOrder));
+        assert_eq!(receive(5, 0), Some(Arrival::InOrder));
+        assert_eq!(receive(5, 0), Some(Arrival::Duplicate));
+        assert_eq!((receive(3, 0), receive(6, 0)), (None, None));
     }
 }

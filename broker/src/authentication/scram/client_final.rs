@@ -1,34 +1,38 @@
+//! Parser for the SCRAM client-final message (RFC 5802), which carries the client's proof.
+
 use data_encoding::BASE64;
 
-use super::attributes::{check_extensions, check_nonce, text_of};
+use super::attributes::{check_extensions, check_nonce, parse_utf8};
 use crate::authentication::digest::Digest;
 use crate::authentication::method::Refusal;
 
-/// `c=biws,r=nonce,p=proof`
+/// A parsed `c=biws,r=nonce,p=proof`.
 pub(super) struct ClientFinal<'a> {
-    /// The client's first header once more, now signed.
+    /// Must repeat the GS2 header of client-first; this copy is covered by the proof.
     pub(super) channel_binding: Vec<u8>,
     pub(super) nonce: &'a str,
     pub(super) proof: Digest,
-    /// What is signed of this message.
+    /// The part of the message that the proof signs.
     pub(super) without_proof: &'a str,
 }
 
 impl<'a> ClientFinal<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, Refusal> {
-        let text = text_of(bytes)?;
-        let (without_proof, proof) = text.rsplit_once(",p=").ok_or(MISSING)?;
+        let text = parse_utf8(bytes)?;
+        let (without_proof, proof) = text.rsplit_once(",p=").ok_or(MISSING_ATTRIBUTE)?;
         let mut attributes = without_proof.split(',');
-        let channel_binding = attributes.next().ok_or(MISSING)?;
-        let channel_binding = channel_binding.strip_prefix("c=").ok_or(MISSING)?;
-        let nonce = attributes.next().ok_or(MISSING)?;
-        let nonce = nonce.strip_prefix("r=").ok_or(MISSING)?;
+        let channel_binding = attributes.next().ok_or(MISSING_ATTRIBUTE)?;
+        let channel_binding = channel_binding
+            .strip_prefix("c=")
+            .ok_or(MISSING_ATTRIBUTE)?;
+        let nonce = attributes.next().ok_or(MISSING_ATTRIBUTE)?;
+        let nonce = nonce.strip_prefix("r=").ok_or(MISSING_ATTRIBUTE)?;
         check_nonce(nonce)?;
         check_extensions(attributes)?;
-        let proof = decode(proof)?.try_into();
-        let proof = proof.map_err(|_| Refusal::Malformed("the proof has not 32 bytes"))?;
+        let proof = decode_base64(proof)?.try_into();
+        let proof = proof.map_err(|_| Refusal::Malformed("proof is not 32 bytes long"))?;
         Ok(Self {
-            channel_binding: decode(channel_binding)?,
+            channel_binding: decode_base64(channel_binding)?,
             nonce,
             proof,
             without_proof,
@@ -36,9 +40,9 @@ impl<'a> ClientFinal<'a> {
     }
 }
 
-const MISSING: Refusal = Refusal::Malformed("it is not `c=biws,r=nonce,p=proof`");
+const MISSING_ATTRIBUTE: Refusal = Refusal::Malformed("expected `c=biws,r=nonce,p=proof`");
 
-fn decode(text: &str) -> Result<Vec<u8>, Refusal> {
+fn decode_base64(text: &str) -> Result<Vec<u8>, Refusal> {
     let bytes = BASE64.decode(text.as_bytes());
-    bytes.map_err(|_| Refusal::Malformed("it is no base64"))
+    bytes.map_err(|_| Refusal::Malformed("invalid base64"))
 }

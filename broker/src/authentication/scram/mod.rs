@@ -1,4 +1,4 @@
-//! SCRAM-SHA-256 (RFC 5802 and 7677), without channel binding.
+//! Server side of SCRAM-SHA-256 (RFC 5802 and RFC 7677), without channel binding.
 //!
 //! ```text
 //! client-first   n,,n=user,r=CLIENT
@@ -7,7 +7,9 @@
 //! server-final   v=signature
 //! ```
 //!
-//! A client that names no user of ours gets a salt all the same, and fails at its proof.
+//! An unknown user gets a decoy salt and fails only at the proof, so clients cannot tell which
+//! users exist. `client_first` and `client_final` parse the client's messages, using the helpers in
+//! `attributes`.
 
 mod attributes;
 mod client_final;
@@ -21,20 +23,21 @@ use client_first::ClientFirst;
 use data_encoding::BASE64;
 
 use super::method::{Exchange, Method, Refusal, Step};
-use super::user_file::Claimant;
+use super::user_file::ClaimedIdentity;
 use super::users::Users;
 
 pub(super) struct Scram {
     users: Arc<Users>,
 }
 
-/// Waits for the client's proof.
-struct Proof {
-    claimant: Claimant,
+/// An exchange that has sent server-first and waits for client-final.
+struct AwaitingProof {
+    identity: ClaimedIdentity,
     gs2_header: Box<str>,
     nonce: Box<str>,
-    /// The first part of what is signed: both first messages.
-    signed: String,
+    /// The `AuthMessage` of RFC 5802 so far: client-first without its GS2 header, then
+    /// server-first.
+    auth_message: String,
 }
 
 impl Scram {
@@ -48,46 +51,48 @@ impl Method for Scram {
         "SCRAM-SHA-256"
     }
 
-    fn begin(&self, first: &[u8], nonce: &str) -> Step {
-        let first = match ClientFirst::parse(first) {
-            Ok(first) => first,
+    fn begin(&self, initial_data: &[u8], nonce: &str) -> Step {
+        let client_first = match ClientFirst::parse(initial_data) {
+            Ok(client_first) => client_first,
             Err(refusal) => return Step::Refused(refusal),
         };
         let users = self.users.current();
-        let claimant = users.find(&first.user);
-        let nonce = format!("{}{nonce}", first.nonce);
-        let salt = BASE64.encode(&claimant.credentials.salt);
+        let identity = users.find(&client_first.user);
+        let nonce = format!("{}{nonce}", client_first.nonce);
+        let salt = BASE64.encode(&identity.credentials.salt);
         let server_first = format!("r={nonce},s={salt},i={}", users.iterations());
         Step::Challenge {
-            next: Box::new(Proof {
-                claimant,
-                gs2_header: first.gs2_header.into(),
+            next: Box::new(AwaitingProof {
+                identity,
+                gs2_header: client_first.gs2_header.into(),
                 nonce: nonce.into(),
-                signed: format!("{},{server_first},", first.bare),
+                auth_message: format!("{},{server_first},", client_first.bare),
             }),
             data: server_first.into_bytes(),
         }
     }
 }
 
-impl Exchange for Proof {
+impl Exchange for AwaitingProof {
     fn advance(mut self: Box<Self>, data: &[u8]) -> Step {
-        let last = match ClientFinal::parse(data) {
-            Ok(last) => last,
+        let client_final = match ClientFinal::parse(data) {
+            Ok(client_final) => client_final,
             Err(refusal) => return Step::Refused(refusal),
         };
-        if last.channel_binding != self.gs2_header.as_bytes() {
-            return Step::Refused(Refusal::Malformed("another channel binding than at first"));
+        if client_final.channel_binding != self.gs2_header.as_bytes() {
+            return Step::Refused(Refusal::Malformed(
+                "channel binding differs from client-first",
+            ));
         }
-        if last.nonce != &*self.nonce {
-            return Step::Refused(Refusal::Malformed("another nonce than at first"));
+        if client_final.nonce != &*self.nonce {
+            return Step::Refused(Refusal::Malformed("nonce differs from server-first"));
         }
-        self.signed.push_str(last.without_proof);
-        let Claimant { user, credentials } = self.claimant;
-        let message = self.signed.as_bytes();
-        let is_proven = credentials.prove(&last.proof, message);
+        self.auth_message.push_str(client_final.without_proof);
+        let ClaimedIdentity { user, credentials } = self.identity;
+        let message = self.auth_message.as_bytes();
+        let is_valid = credentials.verify_proof(&client_final.proof, message);
         let signature = credentials.server_signature(message);
-        match user.filter(|_| is_proven) {
+        match user.filter(|_| is_valid) {
             Some(user) => Step::Granted {
                 data: format!("v={}", BASE64.encode(&signature)).into_bytes(),
                 user,
@@ -97,9 +102,10 @@ impl Exchange for Proof {
     }
 }
 
-impl fmt::Debug for Proof {
+impl fmt::Debug for AwaitingProof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("scram::Proof").finish_non_exhaustive()
+        f.debug_struct("scram::AwaitingProof")
+            .finish_non_exhaustive()
     }
 }
 

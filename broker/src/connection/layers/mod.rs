@@ -1,17 +1,21 @@
-//! What lies between a connection's socket and MQTT, where it is not nothing.
+//! Optional protocol layers between a connection's socket and MQTT.
 //!
 //! ```text
-//! socket -> Pace -> PROXY header -> TLS -> WebSocket -> packets
-//! socket <----------------------- TLS <- WebSocket <- Output
+//! socket -> rate limit -> PROXY header -> TLS -> WebSocket -> packets
+//! socket <------------------------------ TLS <- WebSocket <- Output
 //! ```
 //!
-//! Bytes pass through memory that all connections share; a layer keeps what it cannot
-//! do without: the beginning of a head, of a record, of a frame's header.
+//! Input passes through buffers shared by all connections of a reactor. Each layer buffers only an
+//! incomplete unit of its own: a preamble, a TLS record or a frame header.
+//!
+//! `rate_limiter`, `tls` and `websocket` implement the layers, `frame_writer` frames WebSocket
+//! output, `preamble` buffers a partial PROXY header or HTTP request, and `close_reason` says why a
+//! layer stopped.
 
-mod end;
-mod frames_out;
-mod head;
-mod pace;
+mod close_reason;
+mod frame_writer;
+mod preamble;
+mod rate_limiter;
 mod tls;
 mod websocket;
 
@@ -19,114 +23,119 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-pub(crate) use end::LayerEnd;
-use head::Head;
-pub(crate) use pace::RateLimiter;
-use quorate_mqtt::moment::MonotonicTime;
+pub(crate) use close_reason::LayerCloseReason;
+use preamble::PreambleBuffer;
+use quorate_mqtt::time::MonotonicTime;
+pub(crate) use rate_limiter::RateLimiter;
 use rustls::ServerConfig;
 use tls::TlsLayer;
 use websocket::WebSocketLayer;
 
-use super::output::{Output, Written};
-use crate::carrier::WebSocketConfig;
+use super::output::{Output, WriteStatus};
+use crate::listener_transport::WebSocketConfig;
 use crate::proxy_protocol;
 use crate::tls::ClientNames;
 
 #[derive(Debug)]
 pub(crate) struct Layers {
-    /// Some until the proxy's header has come.
-    proxy: Option<Head>,
+    /// `Some` until the PROXY header has been received.
+    proxy: Option<PreambleBuffer>,
     tls: Option<Box<TlsLayer>>,
     websocket: Option<WebSocketLayer>,
-    pace: Option<RateLimiter>,
-    /// Set when nothing more will come through.
-    end: Option<LayerEnd>,
-    /// The broker has ended the connection.
+    rate_limiter: Option<RateLimiter>,
+    /// Set once a layer has closed or failed and passes no more input.
+    close_reason: Option<LayerCloseReason>,
+    /// The broker is closing the connection.
     is_closing: bool,
-    /// How the client's certificate calls it.
-    names: Option<Box<ClientNames>>,
+    /// The names in the client's verified certificate.
+    client_names: Option<Box<ClientNames>>,
 }
 
-/// Which layers a listener has.
+/// The layers to set up for a new connection, as configured on its listener.
 #[derive(Debug, Default)]
-pub(crate) struct LayersPlan {
+pub(crate) struct LayersBuilder {
     pub(crate) has_proxy_protocol: bool,
     pub(crate) tls: Option<Arc<ServerConfig>>,
     pub(crate) websocket: Option<Arc<WebSocketConfig>>,
-    pub(crate) pace: Option<RateLimiter>,
+    pub(crate) rate_limiter: Option<RateLimiter>,
 }
 
-impl LayersPlan {
-    /// None where MQTT lies on the socket, as fast as it comes.
+impl LayersBuilder {
+    /// Returns `None` for plain MQTT without a rate limit.
     pub(crate) fn build(self) -> Result<Option<Box<Layers>>, rustls::Error> {
         let Self {
             has_proxy_protocol,
             tls,
             websocket,
-            pace,
+            rate_limiter,
         } = self;
-        if !has_proxy_protocol && tls.is_none() && websocket.is_none() && pace.is_none() {
+        if !has_proxy_protocol && tls.is_none() && websocket.is_none() && rate_limiter.is_none() {
             return Ok(None);
         }
         Ok(Some(Box::new(Layers {
-            proxy: has_proxy_protocol.then(Head::default),
+            proxy: has_proxy_protocol.then(PreambleBuffer::default),
             tls: tls.map(TlsLayer::new).transpose()?.map(Box::new),
             websocket: websocket.map(WebSocketLayer::new),
-            pace,
-            end: None,
+            rate_limiter,
+            close_reason: None,
             is_closing: false,
-            names: None,
+            client_names: None,
         })))
     }
 }
 
 impl Layers {
-    /// Takes bytes of the socket to what they carry: it lies in one of the two buffers.
-    /// The peer's address becomes that which a proxy announces.
-    pub(crate) fn take_in<'a>(
+    /// Decodes bytes read from the socket and returns the MQTT bytes they carry, which lie in
+    /// either `raw` or `plaintext`. Sets `peer` to the source address of a PROXY header.
+    pub(crate) fn decode<'a>(
         &mut self,
         raw: &'a mut [u8],
-        plain: &'a mut Vec<u8>,
+        plaintext: &'a mut Vec<u8>,
         peer: &mut SocketAddr,
     ) -> &'a [u8] {
-        plain.clear();
-        let announced = match self.take_announcement(raw, peer) {
+        plaintext.clear();
+        let header_len = match self.read_proxy_header(raw, peer) {
             Ok(length) => length,
             Err(error) => {
-                self.end.get_or_insert(error);
+                self.close_reason.get_or_insert(error);
                 return &[];
             }
         };
-        let mut bytes = &mut raw[announced..];
+        let mut bytes = &mut raw[header_len..];
         if let Some(tls) = &mut self.tls {
-            if let Some(end) = tls.take_in(bytes, plain) {
-                self.end.get_or_insert(end);
+            if let Some(reason) = tls.decrypt(bytes, plaintext) {
+                self.close_reason.get_or_insert(reason);
             }
-            if let Some(Some(names)) = tls.take_opened() {
-                self.names = Some(Box::new(names));
+            if let Some(Some(names)) = tls.poll_established() {
+                self.client_names = Some(Box::new(names));
             }
-            bytes = plain.as_mut_slice();
+            bytes = plaintext.as_mut_slice();
         }
         if let Some(websocket) = &mut self.websocket {
-            let payload = websocket.take_in(bytes, &mut self.end);
+            let payload = websocket.decode(bytes, &mut self.close_reason);
             bytes = &mut bytes[payload];
         }
         bytes
     }
 
-    /// Says how many bytes belong to the proxy's header.
-    fn take_announcement(&mut self, raw: &[u8], peer: &mut SocketAddr) -> Result<usize, LayerEnd> {
-        let Some(head) = &mut self.proxy else {
+    /// Feeds `raw` to the PROXY header parser and returns how many of its bytes belong to the
+    /// header.
+    fn read_proxy_header(
+        &mut self,
+        raw: &[u8],
+        peer: &mut SocketAddr,
+    ) -> Result<usize, LayerCloseReason> {
+        let Some(preamble) = &mut self.proxy else {
             return Ok(0);
         };
-        let found = head.take(raw, |all| {
-            let header = proxy_protocol::read(all)?;
-            Ok::<_, LayerEnd>(header.map(|header| {
+        let parsed = preamble.feed(raw, |buffered| {
+            let header = proxy_protocol::read(buffered)?;
+            Ok::<_, LayerCloseReason>(header.map(|header| {
                 let consumed = header.consumed;
                 (header, consumed)
             }))
         })?;
-        let Some((header, length)) = found else {
+        let Some((header, length)) = parsed else {
             return Ok(raw.len());
         };
         self.proxy = None;
@@ -134,7 +143,7 @@ impl Layers {
             *peer = source;
         }
         let tls = header.tls.filter(|tls| tls.verified_client_certificate);
-        self.names = tls.map(|tls| {
+        self.client_names = tls.map(|tls| {
             Box::new(ClientNames {
                 common_name: tls.common_name,
                 dns_names: Vec::new(),
@@ -143,34 +152,36 @@ impl Layers {
         Ok(length)
     }
 
-    pub(crate) fn end(&self) -> Option<&LayerEnd> {
-        self.end.as_ref()
+    pub(crate) fn close_reason(&self) -> Option<&LayerCloseReason> {
+        self.close_reason.as_ref()
     }
 
-    /// How the client is called by a certificate that this node, or the proxy, has
-    /// verified.
-    pub(crate) fn names(&self) -> Option<&ClientNames> {
-        self.names.as_deref()
+    /// The names in the client's certificate, if this node or the proxy has verified one.
+    pub(crate) fn client_names(&self) -> Option<&ClientNames> {
+        self.client_names.as_deref()
     }
 
-    /// What is kept of bytes that have come, about.
-    pub(crate) fn held_bytes(&self) -> usize {
-        let proxy = self.proxy.as_ref().map_or(0, Head::held_bytes);
-        let tls = self.tls.as_ref().map_or(0, |tls| tls.held_bytes());
+    /// Approximate number of input bytes buffered by the layers.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        let proxy = self
+            .proxy
+            .as_ref()
+            .map_or(0, PreambleBuffer::buffered_bytes);
+        let tls = self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
         let websocket = self.websocket.as_ref();
-        proxy + tls + websocket.map_or(0, WebSocketLayer::held_bytes)
+        proxy + tls + websocket.map_or(0, WebSocketLayer::buffered_bytes)
     }
 
-    /// Whether the layers themselves have something to say.
+    /// Whether the layers have output of their own, such as a handshake response or a pong.
     pub(crate) fn wants_write(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.wants_write())
             || self
                 .websocket
                 .as_ref()
-                .is_some_and(|websocket| websocket.out.has_own())
+                .is_some_and(|websocket| websocket.writer.wants_write())
     }
 
-    /// Each layer says goodbye when all that waits has been sent.
+    /// Makes each layer send its closing message after the pending output.
     pub(crate) fn close(&mut self) {
         self.is_closing = true;
         if let Some(websocket) = &mut self.websocket {
@@ -178,87 +189,92 @@ impl Layers {
         }
     }
 
-    /// Sends what waits here and in the output.
+    /// Sends the layers' own output and `output`, until done or the socket is full.
     pub(crate) fn write(
         &mut self,
         output: Option<&mut Output>,
         socket: &mut impl Write,
-    ) -> io::Result<Written> {
-        let mut nothing = Output::default();
-        let output = output.unwrap_or(&mut nothing);
+    ) -> io::Result<WriteStatus> {
+        let mut empty = Output::default();
+        let output = output.unwrap_or(&mut empty);
         let websocket = self.websocket.as_mut();
         let Some(tls) = &mut self.tls else {
             return write_frames(websocket, output, socket);
         };
-        let mut sealing = tls.over(socket);
-        let sent = match write_frames(websocket, output, &mut sealing)? {
-            Written::Some => return Ok(Written::Some),
-            // The proxy's header is not a place for a farewell.
-            Written::All if self.is_closing && self.proxy.is_none() => {
+        let mut tls_writer = tls.writer(socket);
+        let result = match write_frames(websocket, output, &mut tls_writer)? {
+            WriteStatus::Blocked => return Ok(WriteStatus::Blocked),
+            // Send no TLS `close_notify` while the PROXY header is still outstanding.
+            WriteStatus::Complete if self.is_closing && self.proxy.is_none() => {
                 tls.close();
-                tls.over(socket).send()
+                tls.writer(socket).send_records()
             }
-            Written::All => sealing.send(),
+            WriteStatus::Complete => tls_writer.send_records(),
         };
-        match sent {
-            Ok(()) => Ok(Written::All),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Written::Some),
+        match result {
+            Ok(()) => Ok(WriteStatus::Complete),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(WriteStatus::Blocked),
             Err(error) => Err(error),
         }
     }
 
-    /// How many bytes may be read now.
-    pub(crate) fn readable(&mut self, now: MonotonicTime) -> usize {
-        if self.end.is_some() {
+    /// How many bytes may be read from the socket now.
+    pub(crate) fn read_budget(&mut self, now: MonotonicTime) -> usize {
+        if self.close_reason.is_some() {
             return 0;
         }
-        let pace = self.pace.as_mut();
-        pace.map_or(usize::MAX, |pace| pace.readable(now))
+        let rate_limiter = self.rate_limiter.as_mut();
+        rate_limiter.map_or(usize::MAX, |rate_limiter| rate_limiter.read_budget(now))
     }
 
-    pub(crate) fn spend_bytes(&mut self, read: usize) {
-        if let Some(pace) = &mut self.pace {
-            pace.spend_bytes(read);
+    pub(crate) fn charge_bytes(&mut self, count: usize) {
+        if let Some(rate_limiter) = &mut self.rate_limiter {
+            rate_limiter.charge_bytes(count);
         }
     }
 
-    /// How many of the bytes may be handled now.
-    pub(crate) fn allowed(&mut self, bytes: &[u8], now: MonotonicTime) -> usize {
-        let pace = self.pace.as_mut();
-        pace.map_or(bytes.len(), |pace| pace.allowed(bytes, now))
+    /// Length of the prefix of `bytes` that the message rate limit allows to be processed now.
+    pub(crate) fn allowed_prefix_len(&mut self, bytes: &[u8], now: MonotonicTime) -> usize {
+        let rate_limiter = self.rate_limiter.as_mut();
+        rate_limiter.map_or(bytes.len(), |rate_limiter| {
+            rate_limiter.allowed_prefix_len(bytes, now)
+        })
     }
 
-    pub(crate) fn spend_messages(&mut self, handled: &[u8]) {
-        if let Some(pace) = &mut self.pace {
-            pace.spend_messages(handled);
+    pub(crate) fn charge_messages(&mut self, processed: &[u8]) {
+        if let Some(rate_limiter) = &mut self.rate_limiter {
+            rate_limiter.charge_messages(processed);
         }
     }
 
-    /// Until when nothing more is read, if somebody has to see to it that it goes on.
-    pub(crate) fn begin_wait(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
-        self.pace.as_mut()?.begin_wait(now)
+    /// Starts throttling if a rate limit is exhausted, and returns the time at which the caller
+    /// must call `end_throttle`. Returns `None` if no new timer is needed.
+    pub(crate) fn begin_throttle(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
+        self.rate_limiter.as_mut()?.begin_throttle(now)
     }
 
-    pub(crate) fn end_wait(&mut self) {
-        if let Some(pace) = &mut self.pace {
-            pace.end_wait();
+    pub(crate) fn end_throttle(&mut self) {
+        if let Some(rate_limiter) = &mut self.rate_limiter {
+            rate_limiter.end_throttle();
         }
     }
 
-    /// Whether packets wait for their time.
-    pub(crate) fn holds_packets(&self) -> bool {
-        self.pace.as_ref().is_some_and(RateLimiter::holds_packets)
+    /// Whether packets that were already read are delayed by the message rate limit.
+    pub(crate) fn has_delayed_packets(&self) -> bool {
+        self.rate_limiter
+            .as_ref()
+            .is_some_and(RateLimiter::has_delayed_packets)
     }
 }
 
 fn write_frames(
     websocket: Option<&mut WebSocketLayer>,
     output: &mut Output,
-    to: &mut impl Write,
-) -> io::Result<Written> {
+    writer: &mut impl Write,
+) -> io::Result<WriteStatus> {
     match websocket {
-        Some(websocket) => websocket.out.write(output, to),
-        None => output.write_to(to),
+        Some(websocket) => websocket.writer.write(output, writer),
+        None => output.write_to(writer),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Layers as they lie over each other, without sockets.
+//! Tests of the stacked PROXY, TLS and WebSocket layers, using in-memory buffers instead of
+//! sockets.
 
 use std::num::NonZeroU32;
 
@@ -14,129 +15,139 @@ use crate::websocket::frame::Opcode;
 use crate::websocket::mask::Mask;
 use crate::websocket::writer::client_header;
 
-const PROXY: &[u8] = b"PROXY TCP4 192.0.2.7 192.0.2.1 50123 1883\r\n";
-const KEY: [u8; 4] = [5, 6, 7, 8];
+const PROXY_HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 192.0.2.1 50123 1883\r\n";
+const MASK_KEY: [u8; 4] = [5, 6, 7, 8];
 
-fn local() -> SocketAddr {
+fn local_addr() -> SocketAddr {
     ([127, 0, 0, 1], 1).into()
 }
 
-fn websocket() -> Option<Arc<WebSocketConfig>> {
+fn websocket_config() -> Option<Arc<WebSocketConfig>> {
     Some(Arc::new(WebSocketConfig {
         path: "/mqtt".to_owned(),
         max_message_bytes: 1000,
     }))
 }
 
-fn layers(plan: LayersPlan) -> Layers {
-    *plan.build().unwrap().unwrap()
+fn build_layers(builder: LayersBuilder) -> Layers {
+    *builder.build().unwrap().unwrap()
 }
 
-/// A request, and data in many frames with others between.
-fn spoken_in_frames(data: &[u8]) -> Vec<u8> {
+/// An upgrade request followed by `data` in many small masked frames, interleaved with pings.
+fn websocket_input(data: &[u8]) -> Vec<u8> {
     let mut bytes = request("broker", "/mqtt", [1; 16]).unwrap();
-    for (at, part) in data.chunks(3).enumerate() {
-        for (opcode, payload) in [(Opcode::Binary, part), (Opcode::Ping, &[][..])] {
-            if opcode == Opcode::Ping && at % 2 == 0 {
+    for (index, chunk) in data.chunks(3).enumerate() {
+        for (opcode, payload) in [(Opcode::Binary, chunk), (Opcode::Ping, &[][..])] {
+            if opcode == Opcode::Ping && index % 2 == 0 {
                 continue;
             }
-            bytes.extend_from_slice(client_header(opcode, payload.len(), KEY).as_slice());
-            let from = bytes.len();
+            bytes.extend_from_slice(client_header(opcode, payload.len(), MASK_KEY).as_slice());
+            let payload_start = bytes.len();
             bytes.extend_from_slice(payload);
-            Mask::new(KEY).apply(&mut bytes[from..]);
+            Mask::new(MASK_KEY).apply(&mut bytes[payload_start..]);
         }
     }
     bytes
 }
 
-/// Gives the layers the bytes in pieces, and returns all that comes through.
-fn pass(layers: &mut Layers, pieces: &[&[u8]], peer: &mut SocketAddr) -> Vec<u8> {
-    let mut plain = Vec::new();
-    let mut through = Vec::new();
-    for piece in pieces {
-        let mut raw = piece.to_vec();
-        through.extend_from_slice(layers.take_in(&mut raw, &mut plain, peer));
+/// Feeds the chunks to the layers and returns the decoded bytes.
+fn decode_chunks(layers: &mut Layers, chunks: &[&[u8]], peer: &mut SocketAddr) -> Vec<u8> {
+    let mut plaintext = Vec::new();
+    let mut decoded = Vec::new();
+    for chunk in chunks {
+        let mut raw = chunk.to_vec();
+        decoded.extend_from_slice(layers.decode(&mut raw, &mut plaintext, peer));
     }
-    through
+    decoded
 }
 
 #[test]
-fn a_cut_anywhere_changes_nothing() {
+fn input_decodes_the_same_at_any_split_point() {
     let data: Vec<u8> = (0..40).collect();
-    let bytes = [PROXY.to_vec(), spoken_in_frames(&data)].concat();
-    for cut in 0..bytes.len() {
-        let mut layers = layers(LayersPlan {
+    let bytes = [PROXY_HEADER.to_vec(), websocket_input(&data)].concat();
+    for split_at in 0..bytes.len() {
+        let mut layers = build_layers(LayersBuilder {
             has_proxy_protocol: true,
-            websocket: websocket(),
-            ..LayersPlan::default()
+            websocket: websocket_config(),
+            ..LayersBuilder::default()
         });
-        let mut peer = local();
-        let (first, second) = bytes.split_at(cut);
-        let through = pass(&mut layers, &[first, second], &mut peer);
-        assert_eq!(through, data, "cut at {cut}");
+        let mut peer = local_addr();
+        let (first, second) = bytes.split_at(split_at);
+        let decoded = decode_chunks(&mut layers, &[first, second], &mut peer);
+        assert_eq!(decoded, data, "split at {split_at}");
         assert_eq!(peer, SocketAddr::from(([192, 0, 2, 7], 50123)));
-        assert!(layers.end().is_none() && layers.held_bytes() == 0);
+        assert!(layers.close_reason().is_none() && layers.buffered_bytes() == 0);
     }
-    let mut layers = layers(LayersPlan {
+    let mut layers = build_layers(LayersBuilder {
         has_proxy_protocol: true,
-        websocket: websocket(),
-        ..LayersPlan::default()
+        websocket: websocket_config(),
+        ..LayersBuilder::default()
     });
     let bytes: Vec<&[u8]> = bytes.chunks(1).collect();
-    assert_eq!(pass(&mut layers, &bytes, &mut local()), data);
+    assert_eq!(decode_chunks(&mut layers, &bytes, &mut local_addr()), data);
 }
 
 #[test]
-fn what_is_held_is_counted() {
-    let mut layers = layers(LayersPlan {
+fn partial_preambles_count_as_buffered_bytes() {
+    let mut layers = build_layers(LayersBuilder {
         has_proxy_protocol: true,
-        websocket: websocket(),
-        ..LayersPlan::default()
+        websocket: websocket_config(),
+        ..LayersBuilder::default()
     });
-    pass(&mut layers, &[&PROXY[..10]], &mut local());
-    assert_eq!(layers.held_bytes(), 10);
-    pass(&mut layers, &[&PROXY[10..], b"GET /mq"], &mut local());
-    assert_eq!(layers.held_bytes(), 7);
+    decode_chunks(&mut layers, &[&PROXY_HEADER[..10]], &mut local_addr());
+    assert_eq!(layers.buffered_bytes(), 10);
+    decode_chunks(
+        &mut layers,
+        &[&PROXY_HEADER[10..], b"GET /mq"],
+        &mut local_addr(),
+    );
+    assert_eq!(layers.buffered_bytes(), 7);
 }
 
 #[test]
-fn nothing_comes_through_after_a_fault() {
-    let mut layers = layers(LayersPlan {
+fn no_input_passes_after_an_error() {
+    let mut layers = build_layers(LayersBuilder {
         has_proxy_protocol: true,
-        ..LayersPlan::default()
+        ..LayersBuilder::default()
     });
-    assert_eq!(pass(&mut layers, &[b"\x10\x20"], &mut local()), []);
+    assert_eq!(
+        decode_chunks(&mut layers, &[b"\x10\x20"], &mut local_addr()),
+        []
+    );
     assert!(matches!(
-        layers.end(),
-        Some(LayerEnd::Proxy(ProxyError::Missing))
+        layers.close_reason(),
+        Some(LayerCloseReason::Proxy(ProxyError::Missing))
     ));
-    assert_eq!(layers.readable(MonotonicTime::from_millis(0)), 0);
+    assert_eq!(layers.read_budget(MonotonicTime::from_millis(0)), 0);
 }
 
 #[test]
-fn without_layers_there_are_none() {
-    assert!(LayersPlan::default().build().unwrap().is_none());
-    let pace = RateLimiter::new(None, NonZeroU32::new(1), MonotonicTime::from_millis(0));
-    let plan = LayersPlan {
-        pace,
-        ..LayersPlan::default()
+fn layers_are_built_only_when_configured() {
+    assert!(LayersBuilder::default().build().unwrap().is_none());
+    let rate_limiter = RateLimiter::new(None, NonZeroU32::new(1), MonotonicTime::from_millis(0));
+    let builder = LayersBuilder {
+        rate_limiter,
+        ..LayersBuilder::default()
     };
-    let mut layers = layers(plan);
-    assert_eq!(pass(&mut layers, &[b"bytes"], &mut local()), b"bytes");
+    let mut layers = build_layers(builder);
+    assert_eq!(
+        decode_chunks(&mut layers, &[b"bytes"], &mut local_addr()),
+        b"bytes"
+    );
     let mut output = Output::default();
     let mut socket = Vec::new();
     assert_eq!(
         layers.write(Some(&mut output), &mut socket).unwrap(),
-        Written::All
+        WriteStatus::Complete
     );
 }
 
-/// A server's layers, and a client that trusts it and shows the same certificate.
-fn over_tls(websocket: Option<Arc<WebSocketConfig>>) -> (Layers, ClientConnection) {
+/// Server-side layers with TLS, and a client. Both use and trust the same self-signed certificate.
+fn tls_pair(websocket: Option<Arc<WebSocketConfig>>) -> (Layers, ClientConnection) {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(vec!["broker".to_owned()]).unwrap();
-    let names = &mut params.distinguished_name;
-    names.push(rcgen::DnType::CommonName, "sensor 7");
+    let subject = &mut params.distinguished_name;
+    subject.push(rcgen::DnType::CommonName, "sensor 7");
     let pem = params.self_signed(&key).unwrap().pem();
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
@@ -159,115 +170,130 @@ fn over_tls(websocket: Option<Arc<WebSocketConfig>>) -> (Layers, ClientConnectio
         .with_client_auth_cert(vec![certificate], private_key())
         .unwrap();
     let client = ClientConnection::new(Arc::new(client), "broker".try_into().unwrap());
-    let layers = layers(LayersPlan {
+    let layers = build_layers(LayersBuilder {
         tls: Some(Arc::new(server)),
         websocket,
-        ..LayersPlan::default()
+        ..LayersBuilder::default()
     });
     (layers, client.unwrap())
 }
 
-/// Carries all that there is both ways, in pieces of that size, until nobody has more.
-fn carry(layers: &mut Layers, client: &mut ClientConnection, size: usize) -> (Vec<u8>, Vec<u8>) {
-    let (mut through, mut answer) = (Vec::new(), Vec::new());
+/// Exchanges bytes in both directions until both sides are idle, feeding the server `chunk_size`
+/// bytes at a time. Returns the plaintext received by the server and by the client.
+fn pump(
+    layers: &mut Layers,
+    client: &mut ClientConnection,
+    chunk_size: usize,
+) -> (Vec<u8>, Vec<u8>) {
+    let (mut decoded, mut response) = (Vec::new(), Vec::new());
     loop {
         let mut to_server = Vec::new();
         while client.wants_write() {
             client.write_tls(&mut to_server).unwrap();
         }
-        let pieces: Vec<&[u8]> = to_server.chunks(size).collect();
-        through.extend(pass(layers, &pieces, &mut local()));
+        let chunks: Vec<&[u8]> = to_server.chunks(chunk_size).collect();
+        decoded.extend(decode_chunks(layers, &chunks, &mut local_addr()));
         let mut to_client = Vec::new();
         layers.write(None, &mut to_client).unwrap();
         if to_server.is_empty() && to_client.is_empty() {
-            return (through, answer);
+            return (decoded, response);
         }
         let mut to_client = to_client.as_slice();
         while !to_client.is_empty() {
             client.read_tls(&mut to_client).unwrap();
             let state = client.process_new_packets().unwrap();
-            let mut plain = vec![0; state.plaintext_bytes_to_read()];
-            io::Read::read_exact(&mut client.reader(), &mut plain).unwrap();
-            answer.extend(plain);
+            let mut plaintext = vec![0; state.plaintext_bytes_to_read()];
+            io::Read::read_exact(&mut client.reader(), &mut plaintext).unwrap();
+            response.extend(plaintext);
         }
     }
 }
 
 #[test]
-fn records_are_whole_however_they_are_cut() {
-    for (size, length) in [(1, 500), (100, 20_000), (4096, 40_000), (1 << 20, 60_000)] {
+fn tls_records_are_reassembled_at_any_chunk_size() {
+    for (chunk_size, length) in [(1, 500), (100, 20_000), (4096, 40_000), (1 << 20, 60_000)] {
         let data = vec![7; length];
-        let (mut layers, mut client) = over_tls(None);
-        carry(&mut layers, &mut client, size);
+        let (mut layers, mut client) = tls_pair(None);
+        pump(&mut layers, &mut client, chunk_size);
         client.writer().write_all(&data).unwrap();
-        let (through, _) = carry(&mut layers, &mut client, size);
-        assert!(through == data, "{size}");
+        let (decoded, _) = pump(&mut layers, &mut client, chunk_size);
+        assert!(decoded == data, "{chunk_size}");
         client.send_close_notify();
-        carry(&mut layers, &mut client, size);
-        assert!(matches!(layers.end(), Some(LayerEnd::Closed)));
+        pump(&mut layers, &mut client, chunk_size);
+        assert!(matches!(
+            layers.close_reason(),
+            Some(LayerCloseReason::Closed)
+        ));
         layers.close();
-        carry(&mut layers, &mut client, size);
+        pump(&mut layers, &mut client, chunk_size);
         assert!(client.process_new_packets().unwrap().peer_has_closed());
     }
 }
 
 #[test]
-fn a_client_is_called_as_its_certificate_says() {
-    let (mut layers, mut client) = over_tls(None);
-    assert_eq!(layers.names(), None);
-    carry(&mut layers, &mut client, 1000);
-    let names = layers.names().unwrap();
+fn client_names_come_from_tls_certificate() {
+    let (mut layers, mut client) = tls_pair(None);
+    assert_eq!(layers.client_names(), None);
+    pump(&mut layers, &mut client, 1000);
+    let names = layers.client_names().unwrap();
     assert_eq!(names.common_name.as_deref(), Some("sensor 7"));
     assert_eq!(names.dns_names, ["broker"]);
 }
 
 #[test]
-fn a_client_is_called_as_the_proxy_says_it_has_verified() {
-    for (verified, expected) in [(0, Some("sensor 8")), (1, None)] {
-        let mut layers = layers(LayersPlan {
+fn client_name_from_proxy_is_used_only_if_verified() {
+    for (verify_result, expected) in [(0, Some("sensor 8")), (1, None)] {
+        let mut layers = build_layers(LayersBuilder {
             has_proxy_protocol: true,
-            ..LayersPlan::default()
+            ..LayersBuilder::default()
         });
         let mut header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x1f".to_vec();
         header.extend([192, 0, 2, 7, 192, 0, 2, 1, 0xc3, 0xcb, 0x07, 0x5b]);
-        // TLS was used, a certificate shown, and found to be good or not.
-        header.extend([0x20, 0, 16, 3, 0, 0, 0, verified, 0x22, 0, 8]);
+        // SSL TLV: the client used TLS and presented a certificate. A result of 0 means that it was
+        // verified.
+        header.extend([0x20, 0, 16, 3, 0, 0, 0, verify_result, 0x22, 0, 8]);
         header.extend(b"sensor 8");
         assert_eq!(
-            pass(&mut layers, &[&header, b"\x10"], &mut local()),
+            decode_chunks(&mut layers, &[&header, b"\x10"], &mut local_addr()),
             b"\x10"
         );
-        let names = layers.names();
+        let names = layers.client_names();
         let name = names.and_then(|names| names.common_name.as_deref());
         assert_eq!(name, expected);
     }
 }
 
 #[test]
-fn a_web_socket_goes_through_tls() {
+fn websocket_works_over_tls() {
     let data: Vec<u8> = (0..200).collect();
-    let (mut layers, mut client) = over_tls(websocket());
-    client.writer().write_all(&spoken_in_frames(&data)).unwrap();
-    let (through, answer) = carry(&mut layers, &mut client, 50);
-    assert_eq!(through, data);
-    let head = check_response(&answer, [1; 16]).unwrap().unwrap();
-    // An answer to the last ping at least.
-    assert!(answer[head..].ends_with(&[0x8a, 0]));
+    let (mut layers, mut client) = tls_pair(websocket_config());
+    client.writer().write_all(&websocket_input(&data)).unwrap();
+    let (decoded, response) = pump(&mut layers, &mut client, 50);
+    assert_eq!(decoded, data);
+    let head_len = check_response(&response, [1; 16]).unwrap().unwrap();
+    // At least the last ping is answered with a pong.
+    assert!(response[head_len..].ends_with(&[0x8a, 0]));
     layers.close();
-    let (_, farewell) = carry(&mut layers, &mut client, 50);
-    assert_eq!(farewell, [0x88, 2, 0x03, 0xe8]);
+    let (_, close_frame) = pump(&mut layers, &mut client, 50);
+    assert_eq!(close_frame, [0x88, 2, 0x03, 0xe8]);
     assert!(client.process_new_packets().unwrap().peer_has_closed());
 }
 
 #[test]
-fn bytes_that_are_no_tls_are_answered_with_an_alert() {
-    let (mut layers, _) = over_tls(None);
+fn non_tls_input_is_answered_with_an_alert() {
+    let (mut layers, _) = tls_pair(None);
     assert_eq!(
-        pass(&mut layers, &[b"GET / HTTP/1.1\r\n"], &mut local()),
+        decode_chunks(&mut layers, &[b"GET / HTTP/1.1\r\n"], &mut local_addr()),
         []
     );
-    assert!(matches!(layers.end(), Some(LayerEnd::Tls(_))));
+    assert!(matches!(
+        layers.close_reason(),
+        Some(LayerCloseReason::Tls(_))
+    ));
     let mut alert = Vec::new();
-    assert_eq!(layers.write(None, &mut alert).unwrap(), Written::All);
+    assert_eq!(
+        layers.write(None, &mut alert).unwrap(),
+        WriteStatus::Complete
+    );
     assert_eq!(alert[0], 21);
 }

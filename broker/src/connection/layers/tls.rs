@@ -1,8 +1,8 @@
-//! One connection's TLS.
+//! The TLS layer of one client connection, built on rustls.
 //!
 //! ```text
-//! socket -> records -> plain bytes, in memory that all connections share
-//! socket <- records <- plain bytes, sealed only when those before them are sent
+//! socket -> records -> plaintext, in a buffer shared by all connections of the reactor
+//! socket <- records <- plaintext, encrypted only once earlier records have been sent
 //! ```
 
 use std::io::{self, BufRead, IoSlice, Write};
@@ -10,51 +10,61 @@ use std::sync::Arc;
 
 use rustls::{ServerConfig, ServerConnection};
 
-use super::end::LayerEnd;
+use super::close_reason::LayerCloseReason;
 use crate::connection::output::MAX_SLICES;
 use crate::tls::ClientNames;
 
-/// Sealed bytes that wait for the socket: four full records.
-const SEALED_LIMIT: usize = 64 * 1024;
-/// A record, or the handshake messages that rustls puts together.
-const HELD_LIMIT: usize = 64 * 1024;
+/// Limit on encrypted bytes waiting for the socket: four full records.
+const MAX_SEND_BUFFER_BYTES: usize = 64 * 1024;
+/// The most input that rustls buffers: a record, or the handshake messages that it reassembles.
+const MAX_BUFFERED_INPUT_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(super) struct TlsLayer {
     session: ServerConnection,
-    /// At most so many bytes are held until the rest of their record comes.
-    held: usize,
-    is_open: bool,
+    /// Estimate of the input that rustls is buffering until the rest of a record arrives.
+    buffered_bytes: usize,
+    is_established: bool,
 }
 
 impl TlsLayer {
     pub(super) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
         let mut session = ServerConnection::new(config)?;
-        session.set_buffer_limit(Some(SEALED_LIMIT));
+        session.set_buffer_limit(Some(MAX_SEND_BUFFER_BYTES));
         Ok(Self {
             session,
-            held: 0,
-            is_open: false,
+            buffered_bytes: 0,
+            is_established: false,
         })
     }
 
-    /// Puts what the records hold behind the plain bytes.
-    pub(super) fn take_in(&mut self, mut records: &[u8], plain: &mut Vec<u8>) -> Option<LayerEnd> {
+    /// Decrypts `records` and appends the result to `plaintext`. Returns a reason if the session
+    /// has closed or failed.
+    pub(super) fn decrypt(
+        &mut self,
+        mut records: &[u8],
+        plaintext: &mut Vec<u8>,
+    ) -> Option<LayerCloseReason> {
         while !records.is_empty() {
-            let before = records.len();
+            let unread_before = records.len();
             match self.session.read_tls(&mut records) {
-                Ok(0) => return Some(LayerEnd::Closed),
-                Ok(_) => self.held = (self.held + before - records.len()).min(HELD_LIMIT),
-                Err(_) => return Some(LayerEnd::TlsTooLong),
+                Ok(0) => return Some(LayerCloseReason::Closed),
+                Ok(_) => {
+                    self.buffered_bytes = (self.buffered_bytes + unread_before - records.len())
+                        .min(MAX_BUFFERED_INPUT_BYTES);
+                }
+                Err(_) => return Some(LayerCloseReason::TlsTooLong),
             }
             let processed = self.session.process_new_packets();
-            let length = plain.len();
-            self.take_plain(plain);
+            let plaintext_before = plaintext.len();
+            self.drain_plaintext(plaintext);
             match processed {
                 Err(error) => return Some(error.into()),
-                Ok(state) if state.peer_has_closed() => return Some(LayerEnd::Closed),
-                Ok(state) if plain.len() > length || state.tls_bytes_to_write() > 0 => {
-                    self.held = 0;
+                Ok(state) if state.peer_has_closed() => return Some(LayerCloseReason::Closed),
+                Ok(state)
+                    if plaintext.len() > plaintext_before || state.tls_bytes_to_write() > 0 =>
+                {
+                    self.buffered_bytes = 0;
                 }
                 Ok(_) => {}
             }
@@ -62,58 +72,62 @@ impl TlsLayer {
         None
     }
 
-    fn take_plain(&mut self, plain: &mut Vec<u8>) {
+    fn drain_plaintext(&mut self, plaintext: &mut Vec<u8>) {
         let mut reader = self.session.reader();
         while let Ok(chunk) = reader.fill_buf() {
             if chunk.is_empty() {
                 return;
             }
             let length = chunk.len();
-            plain.extend_from_slice(chunk);
+            plaintext.extend_from_slice(chunk);
             reader.consume(length);
         }
     }
 
-    /// Once, when the handshake is over: how the client is called, if it has shown a
-    /// certificate.
-    pub(super) fn take_opened(&mut self) -> Option<Option<ClientNames>> {
-        if self.is_open || self.session.is_handshaking() {
+    /// Returns `Some` exactly once, after the handshake completes. The inner value holds the names
+    /// in the client's certificate, if it presented one.
+    pub(super) fn poll_established(&mut self) -> Option<Option<ClientNames>> {
+        if self.is_established || self.session.is_handshaking() {
             return None;
         }
-        self.is_open = true;
-        self.held = 0;
+        self.is_established = true;
+        self.buffered_bytes = 0;
         let chain = self.session.peer_certificates();
-        Some(chain.and_then(<[_]>::first).map(ClientNames::of))
+        Some(
+            chain
+                .and_then(<[_]>::first)
+                .map(ClientNames::from_certificate),
+        )
     }
 
-    pub(super) fn held_bytes(&self) -> usize {
-        self.held
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes
     }
 
     pub(super) fn wants_write(&self) -> bool {
         self.session.wants_write()
     }
 
-    /// Says so to the client, once.
+    /// Queues a `close_notify` alert. Repeated calls send only one.
     pub(super) fn close(&mut self) {
         self.session.send_close_notify();
     }
 
-    pub(super) fn over<'a, S: Write>(&'a mut self, socket: &'a mut S) -> TlsWriter<'a, S> {
+    pub(super) fn writer<'a, S: Write>(&'a mut self, socket: &'a mut S) -> TlsWriter<'a, S> {
         TlsWriter { tls: self, socket }
     }
 }
 
-/// Seals what is written to it, for the socket. A write is short only when the socket is
-/// full, as one to the socket itself would be.
+/// Encrypts what is written to it and sends it to the socket. As with the socket itself, a write is
+/// short only when the socket is full.
 pub(super) struct TlsWriter<'a, S> {
     tls: &'a mut TlsLayer,
     socket: &'a mut S,
 }
 
 impl<S: Write> TlsWriter<'_, S> {
-    /// Sends all that is sealed.
-    pub(super) fn send(&mut self) -> io::Result<()> {
+    /// Sends all buffered records.
+    pub(super) fn send_records(&mut self) -> io::Result<()> {
         while self.tls.session.wants_write() {
             match self.tls.session.write_tls(self.socket) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -132,27 +146,27 @@ impl<S: Write> Write for TlsWriter<'_, S> {
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let mut left = [IoSlice::new(&[]); MAX_SLICES];
+        let mut remaining = [IoSlice::new(&[]); MAX_SLICES];
         let count = slices.len().min(MAX_SLICES);
-        left[..count].copy_from_slice(&slices[..count]);
-        let mut left = &mut left[..count];
-        let mut taken = 0;
-        // Nothing is sealed while sealed bytes wait.
-        self.send()?;
+        remaining[..count].copy_from_slice(&slices[..count]);
+        let mut remaining = &mut remaining[..count];
+        let mut total = 0;
+        // Encrypt nothing more until the buffered records have been sent.
+        self.send_records()?;
         loop {
-            let sealed = self.tls.session.writer().write_vectored(left)?;
-            taken += sealed;
-            IoSlice::advance_slices(&mut left, sealed);
-            match self.send() {
-                Ok(()) if sealed > 0 && !left.is_empty() => {}
-                Ok(()) => return Ok(taken),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(taken),
+            let encrypted = self.tls.session.writer().write_vectored(remaining)?;
+            total += encrypted;
+            IoSlice::advance_slices(&mut remaining, encrypted);
+            match self.send_records() {
+                Ok(()) if encrypted > 0 && !remaining.is_empty() => {}
+                Ok(()) => return Ok(total),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(total),
                 Err(error) => return Err(error),
             }
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.send()
+        self.send_records()
     }
 }

@@ -1,12 +1,13 @@
-//! One connection's WebSocket: requests and frames in, frames out.
+//! The WebSocket layer of one client connection: handles the upgrade request, then extracts MQTT
+//! bytes from incoming frames and frames the output.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::end::LayerEnd;
-use super::frames_out::FramesOut;
-use super::head::Head;
-use crate::carrier::WebSocketConfig;
+use super::close_reason::LayerCloseReason;
+use super::frame_writer::FrameWriter;
+use super::preamble::PreambleBuffer;
+use crate::listener_transport::WebSocketConfig;
 use crate::websocket::frame::Role;
 use crate::websocket::handshake::{self, Handshake, HandshakeError};
 use crate::websocket::reader::{Event, Reader};
@@ -14,20 +15,21 @@ use crate::websocket::reader::{Event, Reader};
 #[derive(Debug)]
 pub(super) struct WebSocketLayer {
     state: State,
-    pub(super) out: FramesOut,
+    pub(super) writer: FrameWriter,
 }
 
 #[derive(Debug)]
 enum State {
-    /// The request has not come.
-    Opening(Head, Arc<WebSocketConfig>),
+    /// Waiting for the complete HTTP upgrade request.
+    Handshaking(PreambleBuffer, Arc<WebSocketConfig>),
     Open(Box<Reader>),
-    /// The request was refused.
+    /// The upgrade request was refused.
     Refused,
 }
 
-/// What one step through the frames found.
-enum Found {
+/// The outcome of one read from the frame reader.
+enum ReadOutcome {
+    /// The last this many consumed bytes are payload.
     Payload(usize),
     Closed,
     Other,
@@ -36,111 +38,123 @@ enum Found {
 impl WebSocketLayer {
     pub(super) fn new(config: Arc<WebSocketConfig>) -> Self {
         Self {
-            state: State::Opening(Head::default(), config),
-            out: FramesOut::default(),
+            state: State::Handshaking(PreambleBuffer::default(), config),
+            writer: FrameWriter::default(),
         }
     }
 
-    pub(super) fn held_bytes(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         match &self.state {
-            State::Opening(head, _) => head.held_bytes(),
+            State::Handshaking(preamble, _) => preamble.buffered_bytes(),
             State::Open(_) | State::Refused => 0,
         }
     }
 
-    /// Takes the next bytes, and leaves what the frames carry together in them, where it
-    /// says. What came before an end is part of it.
-    pub(super) fn take_in(&mut self, bytes: &mut [u8], end: &mut Option<LayerEnd>) -> Range<usize> {
-        match self.open(bytes) {
-            Ok(used) => {
-                let payload = self.unframe(&mut bytes[used..], end);
-                used + payload.start..used + payload.end
+    /// Decodes `bytes` in place and returns the range that holds the joined frame payloads. A close
+    /// frame or error sets `close_reason`; payload that preceded it is still returned.
+    pub(super) fn decode(
+        &mut self,
+        bytes: &mut [u8],
+        close_reason: &mut Option<LayerCloseReason>,
+    ) -> Range<usize> {
+        match self.read_handshake(bytes) {
+            Ok(request_len) => {
+                let payload = self.unframe(&mut bytes[request_len..], close_reason);
+                request_len + payload.start..request_len + payload.end
             }
             Err(error) => {
-                end.get_or_insert(error.into());
+                close_reason.get_or_insert(error.into());
                 0..0
             }
         }
     }
 
-    /// Nothing more is said but the close frame, behind all that waits.
+    /// Requests a close frame after all pending output, if the upgrade succeeded.
     pub(super) fn close(&mut self) {
         if matches!(self.state, State::Open(_)) {
-            self.out.close();
+            self.writer.close();
         }
     }
 
-    /// Says how many bytes belong to the request.
-    fn open(&mut self, bytes: &[u8]) -> Result<usize, HandshakeError> {
-        let State::Opening(head, config) = &mut self.state else {
+    /// Feeds `bytes` to the handshake and returns how many of them belong to the upgrade request.
+    fn read_handshake(&mut self, bytes: &[u8]) -> Result<usize, HandshakeError> {
+        let State::Handshaking(preamble, config) = &mut self.state else {
             return Ok(0);
         };
-        let found = head.take(bytes, |all| match handshake::accept(all, &config.path) {
-            Handshake::NeedMore => Ok(None),
-            Handshake::Accepted {
-                consumed, response, ..
-            } => Ok(Some((response, consumed))),
-            Handshake::Refused { response, error } => Err((response, error)),
+        let parsed = preamble.feed(bytes, |buffered| {
+            match handshake::accept(buffered, &config.path) {
+                Handshake::NeedMore => Ok(None),
+                Handshake::Accepted {
+                    consumed, response, ..
+                } => Ok(Some((response, consumed))),
+                Handshake::Refused { response, error } => Err((response, error)),
+            }
         });
-        match found {
+        match parsed {
             Ok(None) => Ok(bytes.len()),
-            Ok(Some((response, used))) => {
-                self.out.respond(response);
+            Ok(Some((response, request_len))) => {
+                self.writer.queue_response(response);
                 let reader = Reader::new(Role::Server, config.max_message_bytes);
                 self.state = State::Open(Box::new(reader));
-                Ok(used)
+                Ok(request_len)
             }
             Err((response, error)) => {
-                self.out.respond(response);
+                self.writer.queue_response(response);
                 self.state = State::Refused;
                 Err(error)
             }
         }
     }
 
-    /// Moves the payload of all frames together, behind that of the first.
-    fn unframe(&mut self, bytes: &mut [u8], end: &mut Option<LayerEnd>) -> Range<usize> {
+    /// Moves the payloads of all frames directly behind the first one, and returns their range.
+    fn unframe(
+        &mut self,
+        bytes: &mut [u8],
+        close_reason: &mut Option<LayerCloseReason>,
+    ) -> Range<usize> {
         let State::Open(reader) = &mut self.state else {
             return 0..0;
         };
-        let mut at = 0;
+        let mut offset = 0;
         let mut payload = 0..0;
-        while at < bytes.len() {
-            let (consumed, found) = match reader.read(&mut bytes[at..]) {
-                Ok((consumed, event)) => (consumed, on_event(event, &mut self.out)),
+        while offset < bytes.len() {
+            let (consumed, outcome) = match reader.read(&mut bytes[offset..]) {
+                Ok((consumed, event)) => (consumed, on_event(event, &mut self.writer)),
                 Err(error) => {
-                    self.out.choose_close(Some(error.close_code()));
-                    end.get_or_insert(error.into());
+                    self.writer.set_close_code(Some(error.close_code()));
+                    close_reason.get_or_insert(error.into());
                     return payload;
                 }
             };
-            at += consumed;
-            match found {
-                Found::Payload(length) if payload.is_empty() => payload = at - length..at,
-                Found::Payload(length) => {
-                    bytes.copy_within(at - length..at, payload.end);
+            offset += consumed;
+            match outcome {
+                ReadOutcome::Payload(length) if payload.is_empty() => {
+                    payload = offset - length..offset;
+                }
+                ReadOutcome::Payload(length) => {
+                    bytes.copy_within(offset - length..offset, payload.end);
                     payload.end += length;
                 }
-                Found::Closed => {
-                    end.get_or_insert(LayerEnd::Closed);
+                ReadOutcome::Closed => {
+                    close_reason.get_or_insert(LayerCloseReason::Closed);
                     return payload;
                 }
-                Found::Other => {}
+                ReadOutcome::Other => {}
             }
         }
         payload
     }
 }
 
-fn on_event(event: Event<'_>, out: &mut FramesOut) -> Found {
+fn on_event(event: Event<'_>, writer: &mut FrameWriter) -> ReadOutcome {
     match event {
-        Event::Data(payload) => return Found::Payload(payload.len()),
-        Event::Ping(payload) => out.answer_ping(payload),
+        Event::Data(payload) => return ReadOutcome::Payload(payload.len()),
+        Event::Ping(payload) => writer.queue_pong(payload),
         Event::Pong | Event::NeedMore => {}
         Event::Close(code) => {
-            out.choose_close(code);
-            return Found::Closed;
+            writer.set_close_code(code);
+            return ReadOutcome::Closed;
         }
     }
-    Found::Other
+    ReadOutcome::Other
 }

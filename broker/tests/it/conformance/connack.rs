@@ -1,4 +1,9 @@
-//! The answer to a CONNECT.
+//! Conformance tests for CONNACK: its order, flags and size, and the capabilities that it
+//! advertises.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
+//! or fail commits to the cluster state.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
@@ -6,138 +11,143 @@ use quorate_mqtt::packet::{ConnAck, Connect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{ConnectBytes, PINGREQ, counted, join, publish, subscribe};
-use super::connect::lasting;
-use crate::support::{Received, TestBroker, VERSIONS, message};
+use super::connect::persistent_connect;
+use super::raw_packets::{PINGREQ, RawConnect, join, length_prefixed, publish, subscribe};
+use crate::support::{ReceivedPacket, TestBroker, VERSIONS, message};
 
 conformance! {
-    a_connect_is_answered_with_success: v5 ["3.1.4-5"], v3 ["3.1.4-4"];
-    the_connack_comes_before_everything_else: v5 ["3.2.0-1"], v3 ["3.2.0-1"];
-    what_a_session_has_waiting_comes_after_the_connack: v5 ["3.2.0-1"], v3 ["3.2.0-1"];
-    there_is_one_connack: v5 ["3.2.0-2"];
-    a_refusal_has_no_session_and_ends_the_connection:
+    valid_connect_gets_success_connack: v5 ["3.1.4-5"], v3 ["3.1.4-4"];
+    connack_is_first_packet: v5 ["3.2.0-1"], v3 ["3.2.0-1"];
+    queued_messages_follow_connack: v5 ["3.2.0-1"], v3 ["3.2.0-1"];
+    only_one_connack_is_sent: v5 ["3.2.0-2"];
+    refusal_clears_session_present_and_closes:
         v5 ["3.2.2-1", "3.2.2-6", "3.2.2-7", "4.13.2-1"], v3 ["3.2.2-4", "3.2.2-5"];
-    the_reserved_flags_are_0: v5 ["3.2.2-1"];
-    a_refusal_that_version_3_has_no_code_for_is_silent: v3 ["3.2.2-6"];
-    every_qos_is_offered_and_kept_to: v5 ["3.2.2-9", "3.2.2-10", "3.2.2-12"];
-    what_lacks_a_qos_says_so_and_takes_every_subscribe:
+    connack_reserved_flags_are_zero: v5 ["3.2.2-1"];
+    v3_refusal_without_return_code_sends_no_connack: v3 ["3.2.2-6"];
+    all_qos_levels_are_advertised_and_honoured: v5 ["3.2.2-9", "3.2.2-10", "3.2.2-12"];
+    maximum_qos_is_advertised_and_enforced:
         v5 ["3.2.2-9", "3.2.2-10", "3.2.2-12"];
-    a_will_to_be_retained_is_refused_where_nothing_is: v5 ["3.2.2-13"];
-    the_connack_leaves_out_what_makes_it_too_large: v5 ["3.2.2-19", "3.2.2-20", "3.1.2-24"];
-    a_client_that_cannot_take_the_connack_is_not_let_in: v5 ["3.2.0-1", "3.1.2-24"];
-    response_information_is_for_who_asks: v5 ["3.1.2-28"];
-    nothing_is_needed_beyond_the_standard: v3 ["7.0.0-2"];
+    retained_will_is_refused_if_retain_is_unavailable: v5 ["3.2.2-13"];
+    connack_omits_properties_to_fit: v5 ["3.2.2-19", "3.2.2-20", "3.1.2-24"];
+    client_is_refused_if_connack_cannot_fit: v5 ["3.2.0-1", "3.1.2-24"];
+    response_information_is_sent_only_on_request: v5 ["3.1.2-28"];
+    plain_v3_client_needs_no_extensions: v3 ["7.0.0-2"];
 }
 
-fn connack(received: &Received) -> ConnAck<'_> {
+fn decode_connack(received: &ReceivedPacket) -> ConnAck<'_> {
     match received.packet() {
         Packet::ConnAck(connack) => connack,
-        other => panic!("{other:?} instead of a CONNACK"),
+        other => panic!("expected a CONNACK, got {other:?}"),
     }
 }
 
-fn a_connect_is_answered_with_success() {
+fn valid_connect_gets_success_connack() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.socket(version);
-        client.send_bytes(&ConnectBytes::new(version, "client").bytes());
+        let mut client = broker.open_socket(version);
+        client.send_bytes(&RawConnect::new(version, "client").encode());
         let received = client.receive();
-        assert_eq!((received.first, &received.body[..2]), (0x20, &[0, 0][..]));
-        if !version.is_5() {
+        assert_eq!(
+            (received.first_byte, &received.body[..2]),
+            (0x20, &[0, 0][..])
+        );
+        if !version.is_v5() {
             assert_eq!(received.body.len(), 2);
         }
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
 }
 
-fn the_connack_comes_before_everything_else() {
+fn connack_is_first_packet() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.socket(version);
+        let mut client = broker.open_socket(version);
         client.send_bytes(&join(&[
-            &ConnectBytes::new(version, "client").bytes(),
+            &RawConnect::new(version, "client").encode(),
             &PINGREQ,
             &subscribe(version, 1, &[], &[(b"t", 1)]),
             &publish(version, 0b0010, "t", Some(2), &[], b"x"),
         ]));
-        assert_eq!(client.receive().first, 0x20);
-        let mut others = [(); 4].map(|()| client.receive().first);
-        others.sort_unstable();
-        assert_eq!(others, [0x32, 0x40, 0x90, 0xd0]);
+        assert_eq!(client.receive().first_byte, 0x20);
+        let mut first_bytes = [(); 4].map(|()| client.receive().first_byte);
+        first_bytes.sort_unstable();
+        // PUBLISH (QoS 1), PUBACK, SUBACK and PINGRESP.
+        assert_eq!(first_bytes, [0x32, 0x40, 0x90, 0xd0]);
     }
 }
 
-fn what_a_session_has_waiting_comes_after_the_connack() {
+fn queued_messages_follow_connack() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::ExactlyOnce);
-        client.leave();
+        client.disconnect();
         let mut publisher = broker.client(version, "publisher");
         for number in 0..3 {
             publisher.publish(&message("t", QoS::ExactlyOnce, &[number]));
         }
-        // `connect` takes nothing but a CONNACK first.
+        // `connect` fails unless the first packet is a CONNACK.
         let mut client = broker.connect(&connect);
         for number in 0..3 {
             client.expect_message("t", &[number]);
         }
-        broker.client(version, "client").leave();
+        broker.client(version, "client").disconnect();
     }
 }
 
-fn there_is_one_connack() {
+fn only_one_connack_is_sent() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
-    client.expect_silence();
-    client.send_bytes(&ConnectBytes::new(Version::V5, "client").bytes());
-    client.expect_end(ReasonCode::ProtocolError);
-    // A refusal is one as well, whatever follows it.
-    let mut refused = broker.socket(Version::V3_1_1);
-    let mut connect = ConnectBytes::new(Version::V5, "client");
-    connect.level = 6;
-    refused.send_bytes(&connect.bytes().repeat(2));
-    assert_eq!(refused.expect_refused(), Some(1));
+    client.expect_nothing_pending();
+    client.send_bytes(&RawConnect::new(Version::V5, "client").encode());
+    client.expect_disconnect(ReasonCode::ProtocolError);
+    // After a refusing CONNACK, a pipelined second CONNECT gets no response.
+    let mut refused = broker.open_socket(Version::V3_1_1);
+    let mut connect = RawConnect::new(Version::V5, "client");
+    connect.protocol_level = 6;
+    refused.send_bytes(&connect.encode().repeat(2));
+    assert_eq!(refused.expect_any_refusal(), Some(1));
 }
 
-/// Refused although its session is there.
-fn a_refusal_has_no_session_and_ends_the_connection() {
+/// Session Present must be 0 in a refusal even though the session exists.
+fn refusal_clears_session_present_and_closes() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = lasting(version, "client", false);
-        broker.connect(&connect).leave();
-        broker.plane.cut_off(true);
-        let mut client = broker.socket(version);
+        let connect = persistent_connect(version, "client", false);
+        broker.connect(&connect).disconnect();
+        broker.control_plane.set_unavailable(true);
+        let mut client = broker.open_socket(version);
         client.send(&Packet::Connect(connect.clone()));
         let received = client.receive();
-        let expected: &[u8] = if version.is_5() {
+        // Server unavailable: 0x88 in MQTT 5, 3 in MQTT 3.
+        let expected: &[u8] = if version.is_v5() {
             &[0, 0x88, 0]
         } else {
             &[0, 3]
         };
-        assert_eq!((received.first, &received.body[..]), (0x20, expected));
+        assert_eq!((received.first_byte, &received.body[..]), (0x20, expected));
         client.expect_closed();
-        broker.plane.cut_off(false);
-        let mut client = broker.socket(version);
-        let present = u8::from(version != Version::V3_1);
-        assert_eq!(client.connect(&connect).body[0], present);
+        broker.control_plane.set_unavailable(false);
+        let mut client = broker.open_socket(version);
+        let session_present = u8::from(version != Version::V3_1);
+        assert_eq!(client.connect(&connect).body[0], session_present);
     }
 }
 
-fn the_reserved_flags_are_0() {
+fn connack_reserved_flags_are_zero() {
     let broker = TestBroker::start();
     for clean_start in [false, true] {
-        let connect = lasting(Version::V5, "client", clean_start);
-        let mut client = broker.socket(Version::V5);
+        let connect = persistent_connect(Version::V5, "client", clean_start);
+        let mut client = broker.open_socket(Version::V5);
         assert_eq!(client.connect(&connect).body[0], 0);
-        let mut client = broker.socket(Version::V5);
-        let connack = client.connect(&lasting(Version::V5, "client", false));
+        let mut client = broker.open_socket(Version::V5);
+        let connack = client.connect(&persistent_connect(Version::V5, "client", false));
         assert_eq!(connack.body[0], 1);
     }
 }
 
-fn retained_will(version: Version) -> Connect<'static> {
+fn connect_with_retained_will(version: Version) -> Connect<'static> {
     let mut connect = Connect::new(version, "client");
     connect.will = Some(LastWill {
         topic: "will",
@@ -150,158 +160,176 @@ fn retained_will(version: Version) -> Connect<'static> {
     connect
 }
 
-fn without_retained_messages() -> TestBroker {
-    TestBroker::with(Limits {
+fn start_broker_without_retain() -> TestBroker {
+    TestBroker::with_limits(Limits {
         retain_available: false,
         ..Limits::default()
     })
 }
 
-fn a_refusal_that_version_3_has_no_code_for_is_silent() {
-    let broker = without_retained_messages();
+fn v3_refusal_without_return_code_sends_no_connack() {
+    let broker = start_broker_without_retain();
     for version in [Version::V3_1, Version::V3_1_1] {
-        let mut client = broker.socket(version);
-        client.send(&Packet::Connect(retained_will(version)));
+        let mut client = broker.open_socket(version);
+        client.send(&Packet::Connect(connect_with_retained_will(version)));
         client.expect_closed();
     }
 }
 
-fn a_will_to_be_retained_is_refused_where_nothing_is() {
-    let broker = without_retained_messages();
-    let mut connect = retained_will(Version::V5);
-    let mut client = broker.socket(Version::V5);
+fn retained_will_is_refused_if_retain_is_unavailable() {
+    let broker = start_broker_without_retain();
+    let mut connect = connect_with_retained_will(Version::V5);
+    let mut client = broker.open_socket(Version::V5);
     client.send(&Packet::Connect(connect.clone()));
-    assert_eq!(client.expect_refused(), Some(0x9a));
-    // The others are told that they should not try.
+    assert_eq!(client.expect_any_refusal(), Some(0x9a));
+    // Accepted clients learn from the CONNACK that retain is unavailable.
     connect.will = None;
-    let received = broker.socket(Version::V5).connect(&connect);
-    assert!(!connack(&received).offer.retain_available);
-    let received = TestBroker::start().socket(Version::V5).connect(&connect);
-    assert!(connack(&received).offer.retain_available);
+    let received = broker.open_socket(Version::V5).connect(&connect);
+    assert!(!decode_connack(&received).capabilities.retain_available);
+    let received = TestBroker::start()
+        .open_socket(Version::V5)
+        .connect(&connect);
+    assert!(decode_connack(&received).capabilities.retain_available);
 }
 
-fn what_lacks_a_qos_says_so_and_takes_every_subscribe() {
-    for limit in [QoS::AtMostOnce, QoS::AtLeastOnce] {
-        let broker = TestBroker::with(Limits {
-            max_qos: limit,
+fn maximum_qos_is_advertised_and_enforced() {
+    for max_qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
+        let broker = TestBroker::with_limits(Limits {
+            max_qos,
             ..Limits::default()
         });
-        let mut watcher = broker.socket(Version::V5);
+        let mut watcher = broker.open_socket(Version::V5);
         let received = watcher.connect(&Connect::new(Version::V5, "watcher"));
-        assert_eq!(connack(&received).offer.maximum_qos, limit);
-        for (id, asked) in [(1, 0), (2, 1), (3, 2)] {
-            watcher.send_bytes(&subscribe(Version::V5, id, &[], &[(b"t", asked)]));
-            let granted = asked.min(limit as u8);
+        assert_eq!(decode_connack(&received).capabilities.maximum_qos, max_qos);
+        for (id, requested_qos) in [(1, 0), (2, 1), (3, 2)] {
+            watcher.send_bytes(&subscribe(Version::V5, id, &[], &[(b"t", requested_qos)]));
+            let granted = requested_qos.min(max_qos as u8);
             assert_eq!(watcher.receive().body[2..], [0, granted]);
         }
-        for asked in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        for requested_qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let mut publisher = broker.client(Version::V5, "publisher");
-            publisher.send(&Packet::Publish(message("t", asked, b"x")));
-            let mut with_will = retained_will(Version::V5);
-            with_will.will.as_mut().unwrap().qos = asked;
-            let mut client = broker.socket(Version::V5);
+            publisher.send(&Packet::Publish(message("t", requested_qos, b"x")));
+            let mut with_will = connect_with_retained_will(Version::V5);
+            with_will.will.as_mut().unwrap().qos = requested_qos;
+            let mut client = broker.open_socket(Version::V5);
             client.send(&Packet::Connect(with_will));
-            if asked > limit {
-                publisher.expect_end(ReasonCode::QoSNotSupported);
-                assert_eq!(client.expect_refused(), Some(0x9b));
+            if requested_qos > max_qos {
+                publisher.expect_disconnect(ReasonCode::QoSNotSupported);
+                assert_eq!(client.expect_any_refusal(), Some(0x9b));
             } else {
-                watcher.take_message("t", b"x");
-                assert_eq!(client.receive().first, 0x20);
+                watcher.expect_and_ack("t", b"x");
+                assert_eq!(client.receive().first_byte, 0x20);
             }
         }
-        // Version 3 has no words for it.
+        // MQTT 3 has no reason code for this, so the broker only closes the connection.
         let mut publisher = broker.client(Version::V3_1_1, "publisher");
         publisher.send_bytes(&publish(Version::V3_1_1, 0b0100, "t", Some(1), &[], b"x"));
         publisher.expect_closed();
-        watcher.expect_silence();
+        watcher.expect_nothing_pending();
     }
 }
 
-/// A broker that has all of them does not say that it lacks any.
-fn every_qos_is_offered_and_kept_to() {
+/// A broker that supports QoS 2 must not advertise a lower Maximum QoS.
+fn all_qos_levels_are_advertised_and_honoured() {
     let broker = TestBroker::start();
-    let mut watcher = broker.socket(Version::V5);
+    let mut watcher = broker.open_socket(Version::V5);
     let received = watcher.connect(&Connect::new(Version::V5, "watcher"));
-    assert_eq!(connack(&received).offer.maximum_qos, QoS::ExactlyOnce);
+    assert_eq!(
+        decode_connack(&received).capabilities.maximum_qos,
+        QoS::ExactlyOnce
+    );
     watcher.subscribe_to("will", QoS::ExactlyOnce);
     watcher.subscribe_to("t", QoS::ExactlyOnce);
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         watcher.subscribe_to("other", qos);
-        let mut connect = retained_will(Version::V5);
+        let mut connect = connect_with_retained_will(Version::V5);
         connect.will.as_mut().unwrap().qos = qos;
         let mut client = broker.connect(&connect);
         client.publish(&message("t", qos, b"x"));
-        assert_eq!(watcher.take_message("t", b"x").publish().qos, qos);
-        client.vanish();
-        assert_eq!(watcher.take_message("will", b"bye").publish().qos, qos);
+        assert_eq!(watcher.expect_and_ack("t", b"x").as_publish().qos, qos);
+        client.close_without_disconnect();
+        assert_eq!(watcher.expect_and_ack("will", b"bye").as_publish().qos, qos);
     }
 }
 
-/// A client that takes exactly this CONNACK gets it, and one that takes a byte less
-/// gets no larger one.
-fn the_connack_leaves_out_what_makes_it_too_large() {
+/// A client whose Maximum Packet Size (property 0x27) fits the full CONNACK receives it. With any
+/// smaller limit, the CONNACK must stay within that limit.
+fn connack_omits_properties_to_fit() {
     let broker = TestBroker::start();
-    let connect = |size: u32| {
+    let connect_with_max_size = |size: u32| {
         let property = join(&[&[0x27], &size.to_be_bytes()]);
-        ConnectBytes::new(Version::V5, "client").property(&property)
+        RawConnect::new(Version::V5, "client").property(&property)
     };
-    let mut client = broker.socket(Version::V5);
-    client.send_bytes(&connect(1000).bytes());
-    let full = client.receive();
-    let size = full.body.len() as u32 + 2;
-    for less in 5..size {
-        let mut client = broker.socket(Version::V5);
-        client.send_bytes(&connect(less).bytes());
-        assert!(client.receive().body.len() as u32 + 2 <= less);
+    let mut client = broker.open_socket(Version::V5);
+    client.send_bytes(&connect_with_max_size(1000).encode());
+    let full_connack = client.receive();
+    let size = full_connack.body.len() as u32 + 2;
+    for smaller_size in 5..size {
+        let mut client = broker.open_socket(Version::V5);
+        client.send_bytes(&connect_with_max_size(smaller_size).encode());
+        assert!(client.receive().body.len() as u32 + 2 <= smaller_size);
     }
-    let mut client = broker.socket(Version::V5);
-    client.send_bytes(&connect(size).bytes());
-    assert_eq!(client.receive().body, full.body);
-    // A refusal gives no reasons that have no room either.
-    let mut refused = connect(5);
-    refused.payload = counted("x".repeat(2000));
-    let mut client = broker.socket(Version::V5);
-    client.send_bytes(&refused.bytes());
+    let mut client = broker.open_socket(Version::V5);
+    client.send_bytes(&connect_with_max_size(size).encode());
+    assert_eq!(client.receive().body, full_connack.body);
+    // A refusal also omits the properties that do not fit.
+    let mut refused = connect_with_max_size(5);
+    refused.payload = length_prefixed("x".repeat(2000));
+    let mut client = broker.open_socket(Version::V5);
+    client.send_bytes(&refused.encode());
     assert_eq!(client.receive().body, [0, 0x85, 0]);
     client.expect_closed();
 }
 
-fn a_client_that_cannot_take_the_connack_is_not_let_in() {
+fn client_is_refused_if_connack_cannot_fit() {
     let broker = TestBroker::start();
     for size in [1_u32, 2, 4, 5, 10] {
         let property = join(&[&[0x27], &size.to_be_bytes()]);
-        let connect = ConnectBytes::new(Version::V5, "client").property(&property);
-        let mut client = broker.socket(Version::V5);
-        client.send_bytes(&join(&[&connect.bytes(), &PINGREQ]));
-        let code = client.expect_refused();
-        assert_eq!(code.is_some(), size >= 5, "a refusal has 5 bytes");
+        let connect = RawConnect::new(Version::V5, "client").property(&property);
+        let mut client = broker.open_socket(Version::V5);
+        client.send_bytes(&join(&[&connect.encode(), &PINGREQ]));
+        let code = client.expect_any_refusal();
+        assert_eq!(
+            code.is_some(),
+            size >= 5,
+            "a refusing CONNACK needs 5 bytes"
+        );
     }
 }
 
-fn response_information_is_for_who_asks() {
-    let broker = TestBroker::with(Limits {
-        response_prefix: Some("answers/".into()),
+fn response_information_is_sent_only_on_request() {
+    let broker = TestBroker::with_limits(Limits {
+        response_prefix: Some("responses/".into()),
         ..Limits::default()
     });
+    // Property 0x19 is Request Response Information.
     for (property, expected) in [
         (&[][..], None),
         (&[0x19, 0], None),
-        (&[0x19, 1], Some("answers/client")),
+        (&[0x19, 1], Some("responses/client")),
     ] {
-        let mut client = broker.socket(Version::V5);
-        let connect = ConnectBytes::new(Version::V5, "client").property(property);
-        client.send_bytes(&connect.bytes());
+        let mut client = broker.open_socket(Version::V5);
+        let connect = RawConnect::new(Version::V5, "client").property(property);
+        client.send_bytes(&connect.encode());
         let received = client.receive();
-        assert_eq!(connack(&received).offer.response_information, expected);
+        assert_eq!(
+            decode_connack(&received).capabilities.response_information,
+            expected
+        );
     }
 }
 
-/// What the standard asks for and not one thing more, byte by byte.
-fn nothing_is_needed_beyond_the_standard() {
+/// Runs a minimal MQTT 3.1.1 session and compares every response byte for byte.
+fn plain_v3_client_needs_no_extensions() {
     let broker = TestBroker::start();
-    let mut client = broker.socket(Version::V3_1_1);
-    let connect = join(&[b"\x10\x0d", &counted("MQTT"), &[4, 2, 0, 0, 0, 1, b'c']]);
-    for (sent, answer) in [
+    let mut client = broker.open_socket(Version::V3_1_1);
+    let connect = join(&[
+        b"\x10\x0d",
+        &length_prefixed("MQTT"),
+        &[4, 2, 0, 0, 0, 1, b'c'],
+    ]);
+    // CONNECT, SUBSCRIBE, PUBLISH (QoS 0), UNSUBSCRIBE, PUBLISH (QoS 1 and 2), PUBREL, PINGREQ.
+    for (request, expected_response) in [
         (&connect[..], &b"\x20\x02\0\0"[..]),
         (b"\x82\x06\0\x01\0\x01t\x01", b"\x90\x03\0\x01\x01"),
         (b"\x30\x04\0\x01tx", b"\x30\x04\0\x01tx"),
@@ -311,10 +339,10 @@ fn nothing_is_needed_beyond_the_standard() {
         (b"\x62\x02\0\x04", b"\x70\x02\0\x04"),
         (b"\xc0\0", b"\xd0\0"),
     ] {
-        client.send_bytes(sent);
-        let mut received = vec![0; answer.len()];
+        client.send_bytes(request);
+        let mut received = vec![0; expected_response.len()];
         client.read_exact(&mut received);
-        assert_eq!(received, answer);
+        assert_eq!(received, expected_response);
     }
     client.send_bytes(b"\xe0\0");
     client.expect_closed();

@@ -1,202 +1,223 @@
-//! The connect flags, and the fields that they announce.
+//! Conformance tests for the CONNECT flags and the payload fields that must match them.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{ConnectBytes, counted, join};
+use super::raw_packets::{RawConnect, join, length_prefixed};
 use crate::support::{Client, TestBroker, VERSIONS};
 
 conformance! {
-    the_reserved_flag_is_checked: v5 ["3.1.2-3"], v3 ["3.1.2-3"];
-    the_fields_of_a_will_are_there: v5 ["3.1.2-9"], v3 ["3.1.2-9"];
-    without_a_will_there_is_no_qos_of_one: v5 ["3.1.2-11"], v3 ["3.1.2-11", "3.1.2-13"];
-    without_a_will_none_is_to_be_retained: v5 ["3.1.2-13"], v3 ["3.1.2-11", "3.1.2-15"];
-    without_a_will_there_are_no_fields_of_one: v3 ["3.1.2-11"];
-    the_qos_of_a_will_is_not_3: v5 ["3.1.2-12"], v3 ["3.1.2-14"];
-    each_qos_of_a_will_is_taken: v5 ["3.1.2-12", "3.1.2-9"], v3 ["3.1.2-14", "3.1.2-9"];
-    a_user_name_is_there_exactly_if_it_is_announced:
+    reserved_connect_flag_must_be_zero: v5 ["3.1.2-3"], v3 ["3.1.2-3"];
+    will_flag_requires_will_fields: v5 ["3.1.2-9"], v3 ["3.1.2-9"];
+    will_qos_requires_will_flag: v5 ["3.1.2-11"], v3 ["3.1.2-11", "3.1.2-13"];
+    will_retain_requires_will_flag: v5 ["3.1.2-13"], v3 ["3.1.2-11", "3.1.2-15"];
+    will_fields_require_will_flag: v3 ["3.1.2-11"];
+    will_qos_3_is_refused: v5 ["3.1.2-12"], v3 ["3.1.2-14"];
+    every_valid_will_qos_is_accepted: v5 ["3.1.2-12", "3.1.2-9"], v3 ["3.1.2-14", "3.1.2-9"];
+    user_name_must_match_its_flag:
         v5 ["3.1.2-16", "3.1.2-17"], v3 ["3.1.2-18", "3.1.2-19"];
-    a_password_is_there_exactly_if_it_is_announced:
+    password_must_match_its_flag:
         v5 ["3.1.2-18", "3.1.2-19"], v3 ["3.1.2-20", "3.1.2-21"];
-    a_password_without_a_user_name_is_of_version_5_alone: v5 ["3.1.2-19"], v3 ["3.1.2-22"];
-    the_fields_have_one_order: v5 ["3.1.3-3", "3.1.3-12"], v3 ["3.1.3-1", "3.1.3-3"];
-    a_connect_without_a_client_id_is_refused: v5 ["3.1.3-3"], v3 ["3.1.3-3"];
+    password_without_user_name_requires_v5: v5 ["3.1.2-19"], v3 ["3.1.2-22"];
+    payload_fields_are_read_in_order: v5 ["3.1.3-3", "3.1.3-12"], v3 ["3.1.3-1", "3.1.3-3"];
+    connect_without_client_id_is_refused: v5 ["3.1.3-3"], v3 ["3.1.3-3"];
 }
 
-const CLEAN: u8 = 0b0000_0010;
+const CLEAN_START: u8 = 0b0000_0010;
+/// The Will flag together with Clean Start.
 const WILL: u8 = 0b0000_0110;
 const WILL_RETAIN: u8 = 0b0010_0000;
 const PASSWORD: u8 = 0b0100_0000;
 const USER_NAME: u8 = 0b1000_0000;
-/// The editions in which a flag without its field is wrong.
-const STRICT: [Version; 2] = [Version::V3_1_1, Version::V5];
+/// Versions in which Will QoS or Will Retain without the Will flag is malformed.
+const STRICT_VERSIONS: [Version; 2] = [Version::V3_1_1, Version::V5];
 
-fn connect(version: Version, flags: u8) -> ConnectBytes {
-    ConnectBytes::new(version, "client").flags(flags)
+fn raw_connect(version: Version, flags: u8) -> RawConnect {
+    RawConnect::new(version, "client").flags(flags)
 }
 
-fn with_will(version: Version, flags: u8) -> ConnectBytes {
-    let connect = connect(version, flags).will_properties(&[]);
-    connect.field(&join(&[&counted("will"), &counted("bye")]))
+fn connect_with_will(version: Version, flags: u8) -> RawConnect {
+    let connect = raw_connect(version, flags).will_properties(&[]);
+    connect.payload_field(&join(&[&length_prefixed("will"), &length_prefixed("bye")]))
 }
 
-fn expect_malformed(broker: &TestBroker, connect: &ConnectBytes) {
-    let mut client = broker.socket(connect.version);
-    client.send_bytes(&connect.bytes());
+fn expect_malformed(broker: &TestBroker, connect: &RawConnect) {
+    let mut client = broker.open_socket(connect.version);
+    client.send_bytes(&connect.encode());
     client.expect_refused_as_malformed();
 }
 
-fn expect_let_in(broker: &TestBroker, connect: &ConnectBytes) -> Client {
-    let mut client = broker.socket(connect.version);
-    client.send_bytes(&connect.bytes());
+fn expect_accepted(broker: &TestBroker, connect: &RawConnect) -> Client {
+    let mut client = broker.open_socket(connect.version);
+    client.send_bytes(&connect.encode());
     assert_eq!(client.receive().body[..2], [0, 0]);
     client
 }
 
-fn the_reserved_flag_is_checked() {
+fn reserved_connect_flag_must_be_zero() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        expect_let_in(&broker, &connect(version, CLEAN));
-        expect_malformed(&broker, &connect(version, CLEAN | 1));
-        expect_let_in(&broker, &with_will(version, WILL));
-        expect_malformed(&broker, &with_will(version, WILL | 1));
+        expect_accepted(&broker, &raw_connect(version, CLEAN_START));
+        expect_malformed(&broker, &raw_connect(version, CLEAN_START | 1));
+        expect_accepted(&broker, &connect_with_will(version, WILL));
+        expect_malformed(&broker, &connect_with_will(version, WILL | 1));
     }
 }
 
-fn the_fields_of_a_will_are_there() {
+fn will_flag_requires_will_fields() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        expect_malformed(&broker, &connect(version, WILL));
-        let no_fields = connect(version, WILL).will_properties(&[]);
-        if version.is_5() {
+        expect_malformed(&broker, &raw_connect(version, WILL));
+        let no_fields = raw_connect(version, WILL).will_properties(&[]);
+        if version.is_v5() {
             expect_malformed(&broker, &no_fields);
         }
-        expect_malformed(&broker, &no_fields.clone().field(&counted("will")));
-        let payload_cut = join(&[&counted("will"), &[0, 4], b"bye"]);
-        expect_malformed(&broker, &no_fields.field(&payload_cut));
+        expect_malformed(
+            &broker,
+            &no_fields.clone().payload_field(&length_prefixed("will")),
+        );
+        let truncated_payload = join(&[&length_prefixed("will"), &[0, 4], b"bye"]);
+        expect_malformed(&broker, &no_fields.payload_field(&truncated_payload));
     }
-    // In version 5 its properties are one of them.
-    let fields = join(&[&counted("will"), &counted("bye")]);
-    let no_properties = connect(Version::V5, WILL).field(&fields);
+    // MQTT 5 also requires the will properties.
+    let fields = join(&[&length_prefixed("will"), &length_prefixed("bye")]);
+    let no_properties = raw_connect(Version::V5, WILL).payload_field(&fields);
     expect_malformed(&broker, &no_properties);
 }
 
-fn without_a_will_there_is_no_qos_of_one() {
+fn will_qos_requires_will_flag() {
     let broker = TestBroker::start();
-    for version in STRICT {
+    for version in STRICT_VERSIONS {
         for qos in [0b0000_1000, 0b0001_0000, 0b0001_1000] {
-            expect_malformed(&broker, &connect(version, CLEAN | qos));
+            expect_malformed(&broker, &raw_connect(version, CLEAN_START | qos));
         }
     }
 }
 
-fn without_a_will_none_is_to_be_retained() {
+fn will_retain_requires_will_flag() {
     let broker = TestBroker::start();
-    for version in STRICT {
-        expect_malformed(&broker, &connect(version, CLEAN | WILL_RETAIN));
+    for version in STRICT_VERSIONS {
+        expect_malformed(&broker, &raw_connect(version, CLEAN_START | WILL_RETAIN));
     }
 }
 
-fn without_a_will_there_are_no_fields_of_one() {
-    let broker = TestBroker::start();
-    for version in VERSIONS {
-        expect_malformed(&broker, &with_will(version, CLEAN));
-    }
-}
-
-fn the_qos_of_a_will_is_not_3() {
+fn will_fields_require_will_flag() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        expect_malformed(&broker, &with_will(version, WILL | 0b0001_1000));
-        expect_malformed(&broker, &with_will(version, WILL | 0b0011_1000));
+        expect_malformed(&broker, &connect_with_will(version, CLEAN_START));
     }
 }
 
-fn each_qos_of_a_will_is_taken() {
+fn will_qos_3_is_refused() {
+    let broker = TestBroker::start();
+    for version in VERSIONS {
+        expect_malformed(&broker, &connect_with_will(version, WILL | 0b0001_1000));
+        expect_malformed(&broker, &connect_with_will(version, WILL | 0b0011_1000));
+    }
+}
+
+fn every_valid_will_qos_is_accepted() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut watcher = broker.client(Version::V5, "watcher");
         watcher.subscribe_to("will", QoS::ExactlyOnce);
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            let connect = with_will(version, WILL | (qos as u8) << 3);
-            expect_let_in(&broker, &connect).vanish();
-            let received = watcher.take_message("will", b"bye");
-            assert_eq!(received.publish().qos, qos);
+            let connect = connect_with_will(version, WILL | (qos as u8) << 3);
+            expect_accepted(&broker, &connect).close_without_disconnect();
+            let received = watcher.expect_and_ack("will", b"bye");
+            assert_eq!(received.as_publish().qos, qos);
         }
     }
 }
 
-fn a_user_name_is_there_exactly_if_it_is_announced() {
+fn user_name_must_match_its_flag() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let name = counted("user");
-        expect_let_in(&broker, &connect(version, CLEAN | USER_NAME).field(&name));
-        expect_malformed(&broker, &connect(version, CLEAN).field(&name));
-        // An empty one is there.
-        let empty = connect(version, CLEAN | USER_NAME).field(&counted(""));
-        expect_let_in(&broker, &empty);
-        // With a password alone where both are announced, one is missing.
-        let both = CLEAN | USER_NAME | PASSWORD;
+        let name = length_prefixed("user");
+        expect_accepted(
+            &broker,
+            &raw_connect(version, CLEAN_START | USER_NAME).payload_field(&name),
+        );
+        expect_malformed(
+            &broker,
+            &raw_connect(version, CLEAN_START).payload_field(&name),
+        );
+        // An empty user name counts as present.
+        let empty =
+            raw_connect(version, CLEAN_START | USER_NAME).payload_field(&length_prefixed(""));
+        expect_accepted(&broker, &empty);
+        // MQTT 3.1 tolerates a flag without its field; later versions do not.
+        let both_flags = CLEAN_START | USER_NAME | PASSWORD;
         if version != Version::V3_1 {
-            expect_malformed(&broker, &connect(version, CLEAN | USER_NAME));
-            expect_malformed(&broker, &connect(version, both).field(&counted("secret")));
+            expect_malformed(&broker, &raw_connect(version, CLEAN_START | USER_NAME));
+            expect_malformed(
+                &broker,
+                &raw_connect(version, both_flags).payload_field(&length_prefixed("secret")),
+            );
         }
     }
 }
 
-fn a_password_is_there_exactly_if_it_is_announced() {
+fn password_must_match_its_flag() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let both = CLEAN | USER_NAME | PASSWORD;
-        // A password is no text.
-        let fields = join(&[&counted("user"), &counted(b"\xff\0")]);
-        expect_let_in(&broker, &connect(version, both).field(&fields));
-        let not_announced = connect(version, CLEAN | USER_NAME).field(&fields);
-        expect_malformed(&broker, &not_announced);
-        let cut = connect(version, both).field(&fields[..fields.len() - 1]);
-        expect_malformed(&broker, &cut);
+        let both_flags = CLEAN_START | USER_NAME | PASSWORD;
+        // A password is binary data and need not be UTF-8.
+        let fields = join(&[&length_prefixed("user"), &length_prefixed(b"\xff\0")]);
+        expect_accepted(
+            &broker,
+            &raw_connect(version, both_flags).payload_field(&fields),
+        );
+        let without_flag = raw_connect(version, CLEAN_START | USER_NAME).payload_field(&fields);
+        expect_malformed(&broker, &without_flag);
+        let truncated = raw_connect(version, both_flags).payload_field(&fields[..fields.len() - 1]);
+        expect_malformed(&broker, &truncated);
         if version != Version::V3_1 {
-            let missing = connect(version, both).field(&counted("user"));
+            let missing = raw_connect(version, both_flags).payload_field(&length_prefixed("user"));
             expect_malformed(&broker, &missing);
         }
     }
 }
 
-fn a_password_without_a_user_name_is_of_version_5_alone() {
+fn password_without_user_name_requires_v5() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = connect(version, CLEAN | PASSWORD).field(&counted("secret"));
+        let connect =
+            raw_connect(version, CLEAN_START | PASSWORD).payload_field(&length_prefixed("secret"));
         match version {
-            Version::V5 => drop(expect_let_in(&broker, &connect)),
+            Version::V5 => drop(expect_accepted(&broker, &connect)),
             _ => expect_malformed(&broker, &connect),
         }
     }
-    let nothing = connect(Version::V5, CLEAN | PASSWORD);
-    expect_malformed(&broker, &nothing);
+    let missing_password = raw_connect(Version::V5, CLEAN_START | PASSWORD);
+    expect_malformed(&broker, &missing_password);
 }
 
-fn the_fields_have_one_order() {
+fn payload_fields_are_read_in_order() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut watcher = broker.client(Version::V5, "watcher");
-        watcher.subscribe_to("of-will/#", QoS::AtMostOnce);
-        let all = WILL | USER_NAME | PASSWORD;
-        let fields = ["of-will/topic", "of-will/payload", "of-user/name", "secret"];
-        let connect = connect(version, all).will_properties(&[]);
-        let connect = connect.field(&fields.map(counted).concat());
-        let client = expect_let_in(&broker, &connect);
-        // The first of all was the client id.
-        let later = broker.client(version, "client");
-        client.vanish();
-        watcher.expect_message("of-will/topic", b"of-will/payload");
-        drop(later);
+        watcher.subscribe_to("will/#", QoS::AtMostOnce);
+        let all_flags = WILL | USER_NAME | PASSWORD;
+        let fields = ["will/topic", "will/payload", "user/name", "secret"];
+        let connect = raw_connect(version, all_flags).will_properties(&[]);
+        let connect = connect.payload_field(&fields.map(length_prefixed).concat());
+        let client = expect_accepted(&broker, &connect);
+        // Taking over "client" shows that the first field was read as the client ID.
+        let takeover = broker.client(version, "client");
+        client.close_without_disconnect();
+        watcher.expect_message("will/topic", b"will/payload");
+        drop(takeover);
     }
 }
 
-fn a_connect_without_a_client_id_is_refused() {
+fn connect_without_client_id_is_refused() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut connect = ConnectBytes::new(version, "");
+        let mut connect = RawConnect::new(version, "");
         connect.payload.clear();
         expect_malformed(&broker, &connect);
         connect.payload = vec![0];

@@ -1,68 +1,79 @@
-//! DISCONNECT, from both sides.
+//! Conformance tests for DISCONNECT, sent by the broker or by the client.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Disconnect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{ConnectBytes, PINGREQ, join, packet, publish, subscribe};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{PINGREQ, RawConnect, join, packet, publish, subscribe};
 use crate::support::{Client, TestBroker, message};
 
 conformance! {
-    there_is_no_disconnect_before_a_connack: v5 ["3.14.0-1"];
-    a_disconnect_of_the_broker_has_a_code_for_what_happened: v5 ["3.14.2-1", "4.13.1-1"];
-    a_disconnect_of_a_client_has_a_code_of_clients: v5 ["3.14.2-1"];
-    a_disconnect_of_the_broker_names_no_expiry: v5 ["3.14.2-2"];
-    nothing_follows_a_disconnect_of_the_broker: v5 ["3.14.4-1", "3.14.4-2"];
-    nothing_is_heard_after_a_disconnect_of_a_client: v5 ["3.14.4-1", "3.14.4-2"];
+    no_disconnect_before_connack: v5 ["3.14.0-1"];
+    broker_disconnect_reports_cause: v5 ["3.14.2-1", "4.13.1-1"];
+    client_disconnect_requires_client_reason_code: v5 ["3.14.2-1"];
+    broker_disconnect_has_no_session_expiry: v5 ["3.14.2-2"];
+    broker_sends_nothing_after_disconnect: v5 ["3.14.4-1", "3.14.4-2"];
+    packets_after_client_disconnect_are_ignored: v5 ["3.14.4-1", "3.14.4-2"];
 }
 
-fn there_is_no_disconnect_before_a_connack() {
+fn no_disconnect_before_connack() {
     let broker = TestBroker::start();
-    let mut malformed = ConnectBytes::new(Version::V5, "id");
+    let mut malformed = RawConnect::new(Version::V5, "id");
     malformed.flags |= 1;
-    let twice = ConnectBytes::new(Version::V5, "id").property(&[0x21, 0, 1, 0x21, 0, 1]);
-    let too_long = ConnectBytes::new(Version::V5, &"x".repeat(2_000));
-    let mut unknown = ConnectBytes::new(Version::V5, "id");
-    unknown.level = 6;
-    let mut client = broker.socket(Version::V3_1_1);
-    client.send_bytes(&unknown.bytes());
-    assert_eq!(client.expect_refused(), Some(1));
-    let method = [0x15, 0, 4, b'n', b'o', b'n', b'e'];
+    let duplicate_property = RawConnect::new(Version::V5, "id").property(&[0x21, 0, 1, 0x21, 0, 1]);
+    let overlong_id = RawConnect::new(Version::V5, &"x".repeat(2_000));
+    let mut unknown_level = RawConnect::new(Version::V5, "id");
+    unknown_level.protocol_level = 6;
+    let mut client = broker.open_socket(Version::V3_1_1);
+    client.send_bytes(&unknown_level.encode());
+    assert_eq!(client.expect_any_refusal(), Some(1));
+    let auth_method = [0x15, 0, 4, b'n', b'o', b'n', b'e'];
     for bytes in [
-        malformed.bytes(),
-        twice.bytes(),
-        too_long.bytes(),
+        malformed.encode(),
+        duplicate_property.encode(),
+        overlong_id.encode(),
         vec![0x30, 0],
         vec![0x10, 0xff, 0xff, 0xff, 0xff, 0x01],
         vec![0x10, 0xff, 0xff, 0xff, 0x7f],
         PINGREQ.to_vec(),
-        packet(0xf0, &join(&[&[0x18, 7], &method])),
+        packet(0xf0, &join(&[&[0x18, 7], &auth_method])),
         vec![0xe0, 0],
     ] {
-        let mut client = broker.socket(Version::V5);
+        let mut client = broker.open_socket(Version::V5);
         client.send_bytes(&bytes);
-        // A CONNACK with a refusal at most.
-        client.expect_refused();
+        // The broker may send a refusing CONNACK, but nothing else.
+        client.expect_any_refusal();
     }
 }
 
-fn disconnect_of(received: &crate::support::Received) -> Disconnect<'_> {
+fn decode_disconnect(received: &crate::support::ReceivedPacket) -> Disconnect<'_> {
     match received.packet() {
         Packet::Disconnect(disconnect) => disconnect,
-        other => panic!("{other:?} instead of a DISCONNECT"),
+        other => panic!("expected a DISCONNECT, got {other:?}"),
     }
 }
 
-/// What ends a connection, and the code for it.
-fn offences() -> Vec<(Vec<u8>, ReasonCode)> {
+/// Returns packets that are invalid on an established connection, each with the reason code of the
+/// DISCONNECT that it must cause.
+fn protocol_violations() -> Vec<(Vec<u8>, ReasonCode)> {
     let v5 = Version::V5;
-    let publish = |flags, topic: &str, block: &[u8]| {
-        publish(v5, flags, topic, (flags & 6 != 0).then_some(1), block, b"x")
+    let publish = |flags, topic: &str, property_bytes: &[u8]| {
+        publish(
+            v5,
+            flags,
+            topic,
+            (flags & 6 != 0).then_some(1),
+            property_bytes,
+            b"x",
+        )
     };
-    let mut unknown = ConnectBytes::new(v5, "id");
-    unknown.level = 6;
+    let mut unknown_level = RawConnect::new(v5, "id");
+    unknown_level.protocol_level = 6;
     vec![
         (publish(6, "t", &[]), ReasonCode::MalformedPacket),
         (
@@ -90,11 +101,11 @@ fn offences() -> Vec<(Vec<u8>, ReasonCode)> {
         ),
         (subscribe(v5, 1, &[], &[]), ReasonCode::ProtocolError),
         (
-            ConnectBytes::new(v5, "id").bytes(),
+            RawConnect::new(v5, "id").encode(),
             ReasonCode::ProtocolError,
         ),
-        // What a CONNACK says of such a version is no reason for a DISCONNECT.
-        (unknown.bytes(), ReasonCode::ProtocolError),
+        // Unsupported Protocol Version is a CONNACK code and is not valid in a DISCONNECT.
+        (unknown_level.encode(), ReasonCode::ProtocolError),
         (
             vec![0x30, 0xff, 0xff, 0xff, 0x7f],
             ReasonCode::PacketTooLarge,
@@ -109,100 +120,100 @@ fn offences() -> Vec<(Vec<u8>, ReasonCode)> {
     ]
 }
 
-fn a_disconnect_of_the_broker_has_a_code_for_what_happened() {
+fn broker_disconnect_reports_cause() {
     let broker = TestBroker::start();
-    for (bytes, reason) in offences() {
+    for (bytes, reason) in protocol_violations() {
         let mut client = broker.client(Version::V5, "hostile");
         client.send_bytes(&bytes);
         let received = client.receive();
-        assert_eq!(disconnect_of(&received).reason, reason, "{bytes:?}");
+        assert_eq!(decode_disconnect(&received).reason, reason, "{bytes:?}");
         client.expect_closed();
     }
     let mut taken_over = broker.client(Version::V5, "same");
-    let _later = broker.client(Version::V5, "same");
+    let _new_owner = broker.client(Version::V5, "same");
     let received = taken_over.receive();
     assert_eq!(
-        disconnect_of(&received).reason,
+        decode_disconnect(&received).reason,
         ReasonCode::SessionTakenOver
     );
-    let mut last = broker.client(Version::V5, "last");
-    last.expect_silence();
-    let stopping = std::thread::spawn(move || drop(broker));
-    let received = last.receive();
+    let mut client_at_shutdown = broker.client(Version::V5, "last");
+    client_at_shutdown.expect_nothing_pending();
+    let shutdown = std::thread::spawn(move || drop(broker));
+    let received = client_at_shutdown.receive();
     assert_eq!(
-        disconnect_of(&received).reason,
+        decode_disconnect(&received).reason,
         ReasonCode::ServerShuttingDown
     );
-    last.expect_closed();
-    drop((last, taken_over, _later));
-    stopping.join().unwrap();
+    client_at_shutdown.expect_closed();
+    drop((client_at_shutdown, taken_over, _new_owner));
+    shutdown.join().unwrap();
 }
 
-/// Those that only a server may send, and numbers that mean nothing.
-fn a_disconnect_of_a_client_has_a_code_of_clients() {
+/// Server-only and undefined reason codes are protocol errors.
+fn client_disconnect_requires_client_reason_code() {
     let broker = TestBroker::start();
-    let of_clients = [
+    let client_codes = [
         0x00, 0x04, 0x80, 0x81, 0x82, 0x83, 0x90, 0x93, 0x94, 0x95, 0x96, 0x97, 0x98, 0x99,
     ];
     for code in 0..=255 {
         let mut client = broker.client(Version::V5, "client");
         client.send_bytes(&[0xe0, 1, code]);
-        match of_clients.contains(&code) {
+        match client_codes.contains(&code) {
             true => client.expect_closed(),
-            false => client.expect_end(ReasonCode::ProtocolError),
+            false => client.expect_disconnect(ReasonCode::ProtocolError),
         }
     }
 }
 
-fn a_disconnect_of_the_broker_names_no_expiry() {
+fn broker_disconnect_has_no_session_expiry() {
     let broker = TestBroker::start();
     for expiry in [None, Some(60), Some(u32::MAX)] {
-        for (bytes, _) in offences() {
-            let mut connect = lasting(Version::V5, "hostile", true);
+        for (bytes, _) in protocol_violations() {
+            let mut connect = persistent_connect(Version::V5, "hostile", true);
             connect.session_expiry_s = expiry;
             let mut client = broker.connect(&connect);
             client.send_bytes(&bytes);
             let received = client.receive();
-            assert_eq!(disconnect_of(&received).session_expiry_s, None);
+            assert_eq!(decode_disconnect(&received).session_expiry_s, None);
         }
     }
 }
 
-/// Neither an answer to what came with it nor a message.
-fn nothing_follows_a_disconnect_of_the_broker() {
+/// The DISCONNECT is followed neither by responses to pipelined packets nor by deliveries.
+fn broker_sends_nothing_after_disconnect() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
-    for (bytes, reason) in offences() {
+    for (bytes, reason) in protocol_violations() {
         let mut client = broker.client(Version::V5, "hostile");
         client.subscribe_to("t", QoS::AtLeastOnce);
-        let own = publish(Version::V5, 0b0010, "t", Some(1), &[], b"own");
-        client.send_bytes(&join(&[&bytes, &PINGREQ, &own]));
+        let own_publish = publish(Version::V5, 0b0010, "t", Some(1), &[], b"own");
+        client.send_bytes(&join(&[&bytes, &PINGREQ, &own_publish]));
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
         let mut received = client.receive();
-        // The message of the other one may have been faster.
-        if received.first >> 4 == 3 {
-            assert_eq!(received.publish().payload, b"x");
+        // The publisher's message may arrive before the DISCONNECT.
+        if received.first_byte >> 4 == 3 {
+            assert_eq!(received.as_publish().payload, b"x");
             received = client.receive();
         }
-        assert_eq!(disconnect_of(&received).reason, reason);
+        assert_eq!(decode_disconnect(&received).reason, reason);
         client.expect_closed();
     }
 }
 
-fn nothing_is_heard_after_a_disconnect_of_a_client() {
+fn packets_after_client_disconnect_are_ignored() {
     let broker = TestBroker::start();
     let mut watcher = broker.client(Version::V5, "watcher");
     watcher.subscribe_to("#", QoS::AtMostOnce);
-    for goodbye in [
+    for disconnect_bytes in [
         &[0xe0, 0][..],
         &[0xe0, 1, 0],
         &[0xe0, 1, 4],
         &[0xe0, 2, 0, 0],
     ] {
         let mut client: Client = broker.client(Version::V5, "client");
-        let late = publish(Version::V5, 0b0010, "t", Some(1), &[], b"late");
-        client.send_bytes(&join(&[goodbye, &late, &PINGREQ]));
+        let late_publish = publish(Version::V5, 0b0010, "t", Some(1), &[], b"late");
+        client.send_bytes(&join(&[disconnect_bytes, &late_publish, &PINGREQ]));
         client.expect_closed();
     }
-    watcher.expect_silence();
+    watcher.expect_nothing_pending();
 }

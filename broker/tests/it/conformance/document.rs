@@ -1,150 +1,177 @@
-//! What the document about conformance says, and that it says all of it.
+//! Generates `docs/reference/conformance.md`, which maps each normative MQTT statement to the tests
+//! that check it.
+//!
+//! The tests here fail if a statement in `statements.tsv` has no test, if a test names an unknown
+//! statement, or if the checked-in page is out of date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-use super::registry::Covered;
+use super::registry::TestCoverage;
 
-const STATEMENTS: &str = include_str!("statements.tsv");
-const WRITE: &str = "QUORATE_WRITE_GOLDEN";
+const STATEMENTS_TSV: &str = include_str!("statements.tsv");
+/// Set this environment variable to regenerate the page.
+const WRITE_ENV_VAR: &str = "QUORATE_WRITE_GOLDEN";
 
 const INTRODUCTION: &str = "\
-# Conformance to MQTT
+# MQTT conformance
 
-Both standards, [MQTT 3.1.1](https://docs.oasis-open.org/mqtt/mqtt/v3.1.1/mqtt-v3.1.1.html) and \
-[MQTT 5.0](https://docs.oasis-open.org/mqtt/mqtt/v5.0/mqtt-v5.0.html), number what an \
-implementation has to do. The tables below name every such statement that binds a server, and the \
-tests that fail when the broker does not keep to it. The tests speak over real sockets, in bytes \
-that were put together by hand wherever the form of a packet matters.
+[MQTT 3.1.1](https://docs.oasis-open.org/mqtt/mqtt/v3.1.1/mqtt-v3.1.1.html) and \
+[MQTT 5.0](https://docs.oasis-open.org/mqtt/mqtt/v5.0/mqtt-v5.0.html) number their normative \
+statements. This page lists every statement that applies to a server, with the tests that check \
+it. The tests are in `broker/tests/it/conformance/`. They run over real sockets and use \
+hand-encoded packets wherever the encoding matters.
 
-The tests of a statement of 3.1.1 are also held against 3.1, where that edition says the same.
+Tests for MQTT 3.1.1 also run against MQTT 3.1 where the two versions agree.
 
-Where the standards leave room, or this broker does not keep to their letter:
+## Deviations and implementation choices
 
-- Clients of 3.1.1 can share subscriptions as those of 5.0 can: `$share/group/filter` is not an \
-ordinary filter for them.
-- Any part of a packet is a sign of life, so a client that sends a large packet slowly is not cut \
-off by its keep alive; by the letter only a whole packet is.
-- A retained message goes to whoever subscribes, also to the client that published it and asks \
-for no messages of its own.
-- What is published while a new subscription waits for its retained messages may come before \
-them, unless it is retained too.
-- A client of 3.1.1 that takes over its own session leaves the will of its former connection.
+- MQTT 3.1.1 clients can use shared subscriptions. The broker does not treat \
+`$share/group/filter` as an ordinary topic filter for them.
+- Any received bytes reset the keep-alive timer, so a client that sends a large packet slowly is \
+not disconnected. The standards count only complete packets.
+- The No Local option does not apply to retained messages: a client that subscribes receives the \
+retained messages that it published itself.
+- A message published while a new subscription waits for its retained messages may be delivered \
+before them, unless it is also retained.
+- When an MQTT 3.1.1 client takes over its own session, the will of its previous connection is \
+published.
 
-This page is generated from the tests themselves, and a test compares the two: a statement without \
-a test fails the build, and so does a page that says something else. To write it anew:
+## Updating this page
+
+This page is generated from the tests. The test suite fails if a statement has no test or if the \
+page is out of date. To regenerate it, run:
 
 ```sh
 QUORATE_WRITE_GOLDEN=1 cargo test -p quorate-broker --test it conformance::document
 ```
 ";
 
-/// One line of the list.
+/// One row of `statements.tsv`: a normative statement that applies to servers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Statement {
-    edition: &'static str,
-    group: &'static str,
-    name: &'static str,
+    /// MQTT version: `5.0` or `3.1.1`.
+    version: &'static str,
+    /// Heading under which the page lists the statement.
+    section: &'static str,
+    /// Identifier in the standard, such as `MQTT-3.1.0-1`.
+    id: &'static str,
 }
 
 fn statements() -> Vec<Statement> {
-    let lines = STATEMENTS.lines().skip(1);
-    let statement = |line: &'static str| {
-        let [edition, group, name] = line.split('\t').collect::<Vec<_>>()[..] else {
-            panic!("{line:?} has not three fields");
+    let lines = STATEMENTS_TSV.lines().skip(1);
+    let parse_line = |line: &'static str| {
+        let [version, section, id] = line.split('\t').collect::<Vec<_>>()[..] else {
+            panic!("expected three tab-separated fields in {line:?}");
         };
         Statement {
-            edition,
-            group,
-            name,
+            version,
+            section,
+            id,
         }
     };
-    lines.map(statement).collect()
+    lines.map(parse_line).collect()
 }
 
-type Tests = BTreeMap<(&'static str, &'static str), Vec<&'static Covered>>;
+type TestsByStatement = BTreeMap<(&'static str, &'static str), Vec<&'static TestCoverage>>;
 
-/// The tests of each statement, by edition and name.
-fn tests() -> Tests {
-    let mut tests = Tests::new();
+/// Groups the registered tests by MQTT version and statement ID.
+fn tests_by_statement() -> TestsByStatement {
+    let mut tests = TestsByStatement::new();
     for test in super::COVERED.iter().copied().flatten() {
-        for (edition, names) in test.statements {
-            for name in *names {
-                tests.entry((edition, name)).or_default().push(test);
+        for (version, ids) in test.statements {
+            for id in *ids {
+                tests.entry((version, id)).or_default().push(test);
             }
         }
     }
     tests
 }
 
-fn generate() -> String {
+fn generate_page() -> String {
     let mut page = INTRODUCTION.to_owned();
-    let tests = tests();
-    let (mut edition, mut group) = ("", "");
+    let tests = tests_by_statement();
+    let (mut version, mut section) = ("", "");
     for statement in statements() {
-        if statement.edition != edition {
-            (edition, group) = (statement.edition, "");
-            write!(page, "\n## MQTT {edition}\n").unwrap();
+        if statement.version != version {
+            (version, section) = (statement.version, "");
+            write!(page, "\n## MQTT {version}\n").unwrap();
         }
-        if statement.group != group {
-            group = statement.group;
-            let head = "| Statement | Checked by |\n|---|---|";
-            writeln!(page, "\n### {group}\n\n{head}").unwrap();
+        if statement.section != section {
+            section = statement.section;
+            let table_header = "| Statement | Checked by |\n|---|---|";
+            writeln!(page, "\n### {section}\n\n{table_header}").unwrap();
         }
-        let tests = tests.get(&(statement.edition, statement.name));
-        let links = tests.into_iter().flatten().map(|test| link(test));
-        let links = links.collect::<Vec<_>>().join("<br>");
-        writeln!(page, "| {} | {links} |", statement.name).unwrap();
+        let tests = tests.get(&(statement.version, statement.id));
+        let labels = tests.into_iter().flatten().map(|test| test_label(test));
+        let labels = labels.collect::<Vec<_>>().join("<br>");
+        writeln!(page, "| {} | {labels} |", statement.id).unwrap();
     }
     page
 }
 
-fn link(test: &Covered) -> String {
+/// Formats a test as `module::test_name` in a Markdown code span.
+fn test_label(test: &TestCoverage) -> String {
     let module = test.module.rsplit("::").next().unwrap();
     let test = test.test;
-    format!("[{test}](../broker/tests/it/conformance/{module}.rs)")
+    format!("`{module}::{test}`")
 }
 
-fn path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/conformance.md")
+fn page_path() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/conformance.md")
 }
 
 #[test]
-fn every_statement_is_checked_by_a_test() {
-    let tests = tests();
-    let open: Vec<_> = statements()
+fn every_statement_has_a_test() {
+    let tests = tests_by_statement();
+    let untested: Vec<_> = statements()
         .into_iter()
-        .filter(|statement| !tests.contains_key(&(statement.edition, statement.name)))
-        .map(|statement| (statement.edition, statement.name))
+        .filter(|statement| !tests.contains_key(&(statement.version, statement.id)))
+        .map(|statement| (statement.version, statement.id))
         .collect();
-    assert!(open.is_empty(), "{} without a test: {open:?}", open.len());
+    assert!(
+        untested.is_empty(),
+        "{} statements have no test: {untested:?}",
+        untested.len()
+    );
 }
 
 #[test]
-fn every_test_names_statements_of_the_list() {
+fn tests_reference_only_known_statements() {
     let known: BTreeSet<_> = statements()
         .iter()
-        .map(|statement| (statement.edition, statement.name))
+        .map(|statement| (statement.version, statement.id))
         .collect();
-    for ((edition, name), tests) in tests() {
+    for ((version, id), tests) in tests_by_statement() {
         let test = tests[0].test;
-        assert!(known.contains(&(edition, name)), "{test}: {edition} {name}");
-        let names: BTreeSet<_> = tests.iter().map(|test| test.test).collect();
-        assert_eq!(names.len(), tests.len(), "{name} names a test twice");
+        assert!(
+            known.contains(&(version, id)),
+            "{test} references unknown statement {id} of MQTT {version}"
+        );
+        let test_names: BTreeSet<_> = tests.iter().map(|test| test.test).collect();
+        assert_eq!(
+            test_names.len(),
+            tests.len(),
+            "{id} lists the same test name twice"
+        );
     }
 }
 
 #[test]
-fn the_document_says_what_the_tests_check() {
-    let page = generate();
-    if std::env::var_os(WRITE).is_some() {
-        std::fs::write(path(), &page).unwrap();
+fn conformance_page_is_up_to_date() {
+    let page = generate_page();
+    if std::env::var_os(WRITE_ENV_VAR).is_some() {
+        std::fs::write(page_path(), &page).unwrap();
     }
-    let written = std::fs::read_to_string(path()).unwrap_or_default();
-    let differs = written.lines().zip(page.lines()).find(|(is, be)| is != be);
+    let on_disk = std::fs::read_to_string(page_path()).unwrap_or_default();
+    let first_difference = on_disk
+        .lines()
+        .zip(page.lines())
+        .find(|(actual, expected)| actual != expected);
     assert!(
-        written == page,
-        "docs/conformance.md is out of date; write it with {WRITE}=1: {differs:?}"
+        on_disk == page,
+        "docs/reference/conformance.md is out of date; regenerate it with {WRITE_ENV_VAR}=1. \
+         First difference: {first_difference:?}"
     );
 }

@@ -1,80 +1,88 @@
-//! Authentication in several steps, as far as it takes no method.
+//! Conformance tests for enhanced authentication when the CONNECT names no Authentication Method
+//! (property 0x15). `scram.rs` covers the exchange itself.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{ConnectBytes, counted, packet, text_property};
+use super::raw_packets::{RawConnect, length_prefixed, packet, string_property};
 use crate::support::users::UserFile;
 use crate::support::{Client, TestBroker};
 
 conformance! {
-    a_client_without_a_method_is_sent_no_auth: v5 ["4.12.0-6"];
-    an_auth_without_a_method_in_the_connect_ends_the_connection: v5 ["4.12.0-7"];
+    client_without_auth_method_gets_no_auth: v5 ["4.12.0-6"];
+    auth_without_method_in_connect_closes_connection: v5 ["4.12.0-7"];
 }
 
-fn expect_connack_without_a_method(client: &mut Client, reason: ReasonCode) {
+fn expect_connack_without_auth_method(client: &mut Client, reason: ReasonCode) {
     let received = client.receive();
     let Packet::ConnAck(connack) = received.packet() else {
-        panic!("{received:?} instead of a CONNACK");
+        panic!("expected a CONNACK, got {received:?}");
     };
     assert_eq!(connack.reason, reason);
     assert_eq!(
-        (connack.offer.auth_method, connack.offer.auth_data),
+        (
+            connack.capabilities.auth_method,
+            connack.capabilities.auth_data
+        ),
         (None, None)
     );
 }
 
-fn a_client_without_a_method_is_sent_no_auth() {
+fn client_without_auth_method_gets_no_auth() {
     let broker = TestBroker::start();
     for connect in [
-        ConnectBytes::new(Version::V5, "client"),
-        ConnectBytes::new(Version::V5, "client")
+        RawConnect::new(Version::V5, "client"),
+        RawConnect::new(Version::V5, "client")
             .flags(0b1100_0010)
-            .field(b"\0\x04user\0\x06secret"),
+            .payload_field(b"\0\x04user\0\x06secret"),
     ] {
-        let mut client = broker.socket(Version::V5);
-        client.send_bytes(&connect.bytes());
-        expect_connack_without_a_method(&mut client, ReasonCode::Success);
-        client.expect_silence();
+        let mut client = broker.open_socket(Version::V5);
+        client.send_bytes(&connect.encode());
+        expect_connack_without_auth_method(&mut client, ReasonCode::Success);
+        client.expect_nothing_pending();
     }
-    // Nor when the password is looked at.
+    // The same holds when the broker checks passwords.
     let users = UserFile::new("conformance-no-method", &[("user", "secret")]);
-    let guarded = TestBroker::guarded(users.config(false));
+    let broker_with_auth = TestBroker::with_authentication(users.auth_config(false));
     for (password, reason) in [
         ("secret", ReasonCode::Success),
         ("Secret", ReasonCode::BadUserNameOrPassword),
     ] {
-        let connect = ConnectBytes::new(Version::V5, "client")
+        let connect = RawConnect::new(Version::V5, "client")
             .flags(0b1100_0010)
-            .field(&counted("user"))
-            .field(&counted(password));
-        let mut client = guarded.socket(Version::V5);
-        client.send_bytes(&connect.bytes());
-        expect_connack_without_a_method(&mut client, reason);
+            .payload_field(&length_prefixed("user"))
+            .payload_field(&length_prefixed(password));
+        let mut client = broker_with_auth.open_socket(Version::V5);
+        client.send_bytes(&connect.encode());
+        expect_connack_without_auth_method(&mut client, reason);
         match reason {
-            ReasonCode::Success => client.expect_silence(),
+            ReasonCode::Success => client.expect_nothing_pending(),
             _ => client.expect_closed(),
         }
     }
-    // Data without a method are no authentication.
-    let data = text_property(0x16, b"data");
-    let connect = ConnectBytes::new(Version::V5, "client").property(&data);
-    let mut client = broker.socket(Version::V5);
-    client.send_bytes(&connect.bytes());
-    client.expect_refused();
+    // Authentication Data without an Authentication Method is refused.
+    let auth_data = string_property(0x16, b"data");
+    let connect = RawConnect::new(Version::V5, "client").property(&auth_data);
+    let mut client = broker.open_socket(Version::V5);
+    client.send_bytes(&connect.encode());
+    client.expect_any_refusal();
 }
 
-fn an_auth_without_a_method_in_the_connect_ends_the_connection() {
+fn auth_without_method_in_connect_closes_connection() {
     let broker = TestBroker::start();
+    // AUTH (0xf0) with each reason code: Success, Continue authentication, Re-authenticate.
     for code in [0x00, 0x18, 0x19] {
-        let method = text_property(0x15, "SCRAM-SHA-256");
+        let method = string_property(0x15, "SCRAM-SHA-256");
         let body = [&[code, method.len() as u8][..], &method].concat();
         let mut client = broker.client(Version::V5, "client");
         client.send_bytes(&packet(0xf0, &body));
-        client.expect_end(ReasonCode::ProtocolError);
+        client.expect_disconnect(ReasonCode::ProtocolError);
     }
     let mut client = broker.client(Version::V5, "client");
     client.send_bytes(&packet(0xf0, &[]));
-    client.expect_end(ReasonCode::ProtocolError);
+    client.expect_disconnect(ReasonCode::ProtocolError);
 }

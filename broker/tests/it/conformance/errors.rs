@@ -1,4 +1,9 @@
-//! What is wrong ends the connection that it came over, and no other.
+//! Conformance tests for error handling: a malformed packet or protocol error closes the offending
+//! connection and affects no other.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
+//! or fail commits to the cluster state.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
@@ -6,27 +11,27 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{ConnectBytes, PUBACK, acknowledgement, join, packet, publish, subscribe};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{PUBACK, RawConnect, acknowledgement, join, packet, publish, subscribe};
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {
-    what_is_no_packet_ends_the_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
-    packets_of_servers_end_the_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
-    a_packet_above_the_limit_ends_the_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
-    a_refusal_closes_the_connection: v5 ["4.13.2-1", "3.2.2-7"], v3 ["3.2.2-5"];
-    what_the_broker_cannot_do_now_ends_a_connection_of_version_3: v3 ["4.8.0-2"];
-    the_fault_of_one_client_is_no_others: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
-    a_session_survives_a_fault_of_its_client: v5 ["4.13.1-1", "3.1.2-23"], v3 ["4.8.0-1"];
+    malformed_packet_closes_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
+    server_only_packet_closes_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
+    oversized_packet_closes_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
+    refused_connect_closes_connection: v5 ["4.13.2-1", "3.2.2-7"], v3 ["3.2.2-5"];
+    transient_error_closes_v3_connection: v3 ["4.8.0-2"];
+    malformed_packet_does_not_affect_other_clients: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
+    session_survives_malformed_packet: v5 ["4.13.1-1", "3.1.2-23"], v3 ["4.8.0-1"];
 }
 
-/// Bytes that are wrong in every version.
-fn no_packets(version: Version) -> Vec<Vec<u8>> {
-    let mut cut = subscribe(version, 1, &[], &[(b"t", 0)]);
-    cut.truncate(cut.len() - 2);
-    cut[1] -= 2;
+/// Returns packets that are malformed in every MQTT version, encoded for `version`.
+fn malformed_packets(version: Version) -> Vec<Vec<u8>> {
+    let mut truncated = subscribe(version, 1, &[], &[(b"t", 0)]);
+    truncated.truncate(truncated.len() - 2);
+    truncated[1] -= 2;
     vec![
-        cut,
+        truncated,
         vec![0xc0, 0xff, 0xff, 0xff, 0xff],
         packet(0xc0, &[0]),
         packet(0x40, &[]),
@@ -42,144 +47,146 @@ fn no_packets(version: Version) -> Vec<Vec<u8>> {
     ]
 }
 
-fn what_is_no_packet_ends_the_connection() {
+fn malformed_packet_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut all = no_packets(version);
-        if version.is_5() {
-            all.push(packet(0xe0, &[0, 9, 0]));
-            all.push(packet(0x40, &[0, 1, 0, 5]));
+        let mut packets = malformed_packets(version);
+        if version.is_v5() {
+            packets.push(packet(0xe0, &[0, 9, 0]));
+            packets.push(packet(0x40, &[0, 1, 0, 5]));
         } else {
-            all.push(packet(0x40, &[0, 1, 0]));
-            all.push(packet(0xe0, &[0]));
-            all.push(packet(0xf0, &[]));
+            packets.push(packet(0x40, &[0, 1, 0]));
+            packets.push(packet(0xe0, &[0]));
+            packets.push(packet(0xf0, &[]));
         }
-        for bytes in all {
+        for bytes in packets {
             let mut client = broker.client(version, "hostile");
             client.send_bytes(&bytes);
-            match version.is_5() {
-                true => client.expect_end(ReasonCode::MalformedPacket),
+            match version.is_v5() {
+                true => client.expect_disconnect(ReasonCode::MalformedPacket),
                 false => client.expect_closed(),
             }
         }
     }
 }
 
-fn packets_of_servers_end_the_connection() {
+fn server_only_packet_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let block: &[u8] = if version.is_5() { &[0] } else { &[] };
-        let codes: &[u8] = block;
+        let property_bytes: &[u8] = if version.is_v5() { &[0] } else { &[] };
+        let reason_codes: &[u8] = property_bytes;
+        // CONNACK, SUBACK, UNSUBACK and PINGRESP.
         for bytes in [
-            packet(0x20, &join(&[&[0, 0], block])),
-            packet(0x90, &join(&[&[0, 1], block, &[0]])),
-            packet(0xb0, &join(&[&[0, 1], block, codes])),
+            packet(0x20, &join(&[&[0, 0], property_bytes])),
+            packet(0x90, &join(&[&[0, 1], property_bytes, &[0]])),
+            packet(0xb0, &join(&[&[0, 1], property_bytes, reason_codes])),
             vec![0xd0, 0],
         ] {
             let mut client = broker.client(version, "hostile");
             client.send_bytes(&bytes);
-            client.expect_end(ReasonCode::ProtocolError);
+            client.expect_disconnect(ReasonCode::ProtocolError);
         }
     }
 }
 
-fn a_packet_above_the_limit_ends_the_connection() {
-    let broker = TestBroker::with(Limits {
+fn oversized_packet_closes_connection() {
+    let broker = TestBroker::with_limits(Limits {
         max_packet_bytes: 100,
         ..Limits::default()
     });
     for version in VERSIONS {
-        let mut client = broker.socket(version);
-        let connack = client.connect(&lasting(version, "client", true));
+        let mut client = broker.open_socket(version);
+        let connack = client.connect(&persistent_connect(version, "client", true));
         let Packet::ConnAck(connack) = connack.packet() else {
             panic!("{connack:?} instead of a CONNACK");
         };
-        let told = connack
-            .offer
+        let advertised_size = connack
+            .capabilities
             .maximum_packet_size
             .map(std::num::NonZeroU32::get);
-        assert_eq!(told, version.is_5().then_some(100));
+        assert_eq!(advertised_size, version.is_v5().then_some(100));
         client.subscribe_to("t", QoS::AtMostOnce);
-        let head = if version.is_5() { 6 } else { 5 };
-        let payload = vec![7; 100 - head];
+        let header_len = if version.is_v5() { 6 } else { 5 };
+        let payload = vec![7; 100 - header_len];
         client.send_bytes(&publish(version, 0, "t", None, &[], &payload));
         client.expect_message("t", &payload);
-        // As soon as its length is known; the rest never comes.
+        // The broker must reject the packet from its header alone; the body is never sent.
         client.send_bytes(&[0x30, 99]);
-        client.expect_end(ReasonCode::PacketTooLarge);
+        client.expect_disconnect(ReasonCode::PacketTooLarge);
     }
 }
 
-fn a_refusal_closes_the_connection() {
+fn refused_connect_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let too_long = ConnectBytes::new(version, &"x".repeat(2_000));
-        let mut client = broker.socket(version);
-        client.send_bytes(&too_long.bytes());
-        let code = if version.is_5() { 0x85 } else { 2 };
-        assert_eq!(client.expect_refused(), Some(code));
+        let overlong_id = RawConnect::new(version, &"x".repeat(2_000));
+        let mut client = broker.open_socket(version);
+        client.send_bytes(&overlong_id.encode());
+        let code = if version.is_v5() { 0x85 } else { 2 };
+        assert_eq!(client.expect_any_refusal(), Some(code));
     }
 }
 
-/// There are no words for it, so the client tries again over another connection.
-fn what_the_broker_cannot_do_now_ends_a_connection_of_version_3() {
+/// MQTT 3 has no negative acknowledgement. If a retained message cannot be stored, the broker
+/// closes the connection so that the client retries.
+fn transient_error_closes_v3_connection() {
     let broker = TestBroker::start();
     let mut watcher = broker.client(Version::V5, "watcher");
     watcher.subscribe_to("t", QoS::AtMostOnce);
     for version in [Version::V3_1, Version::V3_1_1] {
         for flags in [0b0011, 0b0101] {
-            let connect = lasting(version, "client", false);
+            let connect = persistent_connect(version, "client", false);
             let mut client = broker.connect(&connect);
-            broker.plane.cut_off(true);
+            broker.control_plane.set_unavailable(true);
             let bytes = publish(version, flags, "t", Some(1), &[], b"x");
             client.send_bytes(&bytes);
             client.expect_closed();
-            broker.plane.cut_off(false);
-            // Then it is taken.
+            broker.control_plane.set_unavailable(false);
+            // The retry succeeds once the cluster is reachable.
             let mut client = broker.connect(&connect);
             client.send_bytes(&publish(version, flags | 0b1000, "t", Some(1), &[], b"x"));
             assert_eq!(client.receive().body, [0, 1]);
-            // With QoS 2 it comes to nobody twice.
+            // The retry is delivered as a duplicate at QoS 1, but not at QoS 2.
             watcher.expect_message("t", b"x");
             if flags & 0b0100 == 0 {
                 watcher.expect_message("t", b"x");
             }
-            watcher.expect_silence();
-            broker.client(version, "client").leave();
-            let mut late = broker.client(version, "late");
-            late.subscribe_to("t", QoS::AtMostOnce);
-            late.expect_message("t", b"x");
+            watcher.expect_nothing_pending();
+            broker.client(version, "client").disconnect();
+            let mut late_subscriber = broker.client(version, "late");
+            late_subscriber.subscribe_to("t", QoS::AtMostOnce);
+            late_subscriber.expect_message("t", b"x");
         }
     }
 }
 
-fn the_fault_of_one_client_is_no_others() {
+fn malformed_packet_does_not_affect_other_clients() {
     let broker = TestBroker::start();
     let mut others: Vec<Client> = VERSIONS
         .map(|version| broker.client(version, &version.to_string()))
         .into();
     for version in VERSIONS {
-        for bytes in no_packets(version) {
+        for bytes in malformed_packets(version) {
             let mut client = broker.client(version, "hostile");
             client.send_bytes(&bytes);
             while client.try_receive().is_some() {}
             for other in &mut others {
-                other.expect_silence();
+                other.expect_nothing_pending();
             }
         }
     }
 }
 
-fn a_session_survives_a_fault_of_its_client() {
+fn session_survives_malformed_packet() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::AtLeastOnce);
         client.send_bytes(&[0xc1, 0]);
-        client.expect_end(ReasonCode::MalformedPacket);
+        client.expect_disconnect(ReasonCode::MalformedPacket);
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-        broker.connect(&connect).take_message("t", b"x");
+        broker.connect(&connect).expect_and_ack("t", b"x");
     }
 }

@@ -1,90 +1,95 @@
-//! The first byte of every packet, in both directions, and the length of properties.
+//! Conformance tests for the packet type and flags in the fixed header, and for the MQTT 5 Property
+//! Length field.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{
-    ConnectBytes, PINGREQ, PINGRESP, PUBREC, PUBREL, acknowledgement, join, packet, publish,
+use super::raw_packets::{
+    PINGREQ, PINGRESP, PUBREC, PUBREL, RawConnect, acknowledgement, join, packet, publish,
     subscribe, unsubscribe,
 };
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {
-    reserved_flags_end_the_connection:
+    reserved_flags_close_connection:
         v5 ["2.1.3-1", "4.13.1-1"], v3 ["2.2.2-1", "2.2.2-2"];
-    reserved_flags_of_a_connect_refuse_it:
+    connect_with_reserved_flags_is_refused:
         v5 ["2.1.3-1", "3.1.4-1"], v3 ["2.2.2-1", "2.2.2-2", "3.1.4-1"];
-    reserved_types_end_the_connection: v5 ["2.1.3-1"], v3 ["2.2.2-2"];
-    wrong_flags_of_a_pubrel_end_the_connection: v5 ["3.6.1-1"], v3 ["3.6.1-1"];
-    wrong_flags_of_a_subscribe_end_the_connection: v5 ["3.8.1-1"], v3 ["3.8.1-1"];
-    wrong_flags_of_an_unsubscribe_end_the_connection: v5 ["3.10.1-1"], v3 ["3.10.1-1"];
-    wrong_flags_of_a_disconnect_are_malformed_and_leave_the_will:
+    reserved_packet_types_close_connection: v5 ["2.1.3-1"], v3 ["2.2.2-2"];
+    wrong_pubrel_flags_close_connection: v5 ["3.6.1-1"], v3 ["3.6.1-1"];
+    wrong_subscribe_flags_close_connection: v5 ["3.8.1-1"], v3 ["3.8.1-1"];
+    wrong_unsubscribe_flags_close_connection: v5 ["3.10.1-1"], v3 ["3.10.1-1"];
+    wrong_disconnect_flags_close_connection_and_publish_will:
         v5 ["3.14.1-1"], v3 ["3.14.1-1"];
-    wrong_flags_of_an_auth_end_the_connection: v5 ["3.15.1-1"];
-    the_broker_sets_no_reserved_flag: v5 ["2.1.3-1"], v3 ["2.2.2-1"];
-    packets_without_properties_say_so: v5 ["2.2.2-1"];
-    a_packet_that_does_not_say_so_is_malformed: v5 ["2.2.2-1"];
+    wrong_auth_flags_close_connection: v5 ["3.15.1-1"];
+    broker_sets_no_reserved_flags: v5 ["2.1.3-1"], v3 ["2.2.2-1"];
+    empty_properties_are_sent_as_zero_length: v5 ["2.2.2-1"];
+    missing_property_length_is_malformed: v5 ["2.2.2-1"];
 }
 
 const MALFORMED: ReasonCode = ReasonCode::MalformedPacket;
 
-/// Sends the packet with every wrong combination of flags, each over a connection of
-/// its own. In 3.1 some packets have a duplicate flag, which is not wrong.
-fn expect_wrong_flags_refused(right: &[u8], may_be_duplicate: bool, versions: &[Version]) {
+/// Sends `valid_packet` with every invalid combination of header flags, each on a new connection.
+/// MQTT 3.1 allows the DUP flag on some packet types.
+fn expect_wrong_flags_refused(valid_packet: &[u8], v3_1_allows_dup: bool, versions: &[Version]) {
     let broker = TestBroker::start();
     for version in versions {
         for flags in 0..16 {
-            let is_duplicate = *version == Version::V3_1 && may_be_duplicate;
-            let expected = flags & if is_duplicate { 0b0111 } else { 0b1111 };
-            if expected == right[0] & 0x0f {
+            let ignores_dup = *version == Version::V3_1 && v3_1_allows_dup;
+            let checked_flags = flags & if ignores_dup { 0b0111 } else { 0b1111 };
+            if checked_flags == valid_packet[0] & 0x0f {
                 continue;
             }
             let mut client = broker.client(*version, "hostile");
-            let mut bytes = right.to_vec();
-            bytes[0] = right[0] & 0xf0 | flags;
+            let mut bytes = valid_packet.to_vec();
+            bytes[0] = valid_packet[0] & 0xf0 | flags;
             client.send_bytes(&bytes);
-            client.expect_end(MALFORMED);
+            client.expect_disconnect(MALFORMED);
         }
     }
 }
 
-fn reserved_flags_end_the_connection() {
-    for right in [
+fn reserved_flags_close_connection() {
+    // PUBACK, PUBREC, PUBCOMP and PINGREQ.
+    for valid_packet in [
         acknowledgement(0x40, 1),
         acknowledgement(0x50, 1),
         acknowledgement(0x70, 1),
         PINGREQ.to_vec(),
     ] {
-        expect_wrong_flags_refused(&right, false, &VERSIONS);
+        expect_wrong_flags_refused(&valid_packet, false, &VERSIONS);
     }
 }
 
-fn reserved_flags_of_a_connect_refuse_it() {
+fn connect_with_reserved_flags_is_refused() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for flags in 1..16 {
-            let mut connect = ConnectBytes::new(version, "hostile");
-            connect.first |= flags;
-            let mut client = broker.socket(version);
-            client.send_bytes(&connect.bytes());
+            let mut connect = RawConnect::new(version, "hostile");
+            connect.first_byte |= flags;
+            let mut client = broker.open_socket(version);
+            client.send_bytes(&connect.encode());
             client.expect_refused_as_malformed();
         }
     }
 }
 
-fn reserved_types_end_the_connection() {
+fn reserved_packet_types_close_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut first = vec![0x00, 0x0f];
-        if !version.is_5() {
-            first.push(0xf0);
+        let mut first_bytes = vec![0x00, 0x0f];
+        if !version.is_v5() {
+            first_bytes.push(0xf0);
         }
-        for first in first {
+        for first_byte in first_bytes {
             let mut client = broker.client(version, "hostile");
-            client.send_bytes(&[first, 0]);
-            if version.is_5() {
-                client.expect_end(MALFORMED);
+            client.send_bytes(&[first_byte, 0]);
+            if version.is_v5() {
+                client.expect_disconnect(MALFORMED);
             } else {
                 client.expect_closed();
             }
@@ -92,82 +97,82 @@ fn reserved_types_end_the_connection() {
     }
 }
 
-fn wrong_flags_of_a_pubrel_end_the_connection() {
+fn wrong_pubrel_flags_close_connection() {
     expect_wrong_flags_refused(&acknowledgement(PUBREL, 1), true, &VERSIONS);
 }
 
-fn wrong_flags_of_a_subscribe_end_the_connection() {
+fn wrong_subscribe_flags_close_connection() {
     for version in VERSIONS {
-        let right = subscribe(version, 1, &[], &[(b"a", 0)]);
-        expect_wrong_flags_refused(&right, true, &[version]);
+        let valid_packet = subscribe(version, 1, &[], &[(b"a", 0)]);
+        expect_wrong_flags_refused(&valid_packet, true, &[version]);
     }
 }
 
-fn wrong_flags_of_an_unsubscribe_end_the_connection() {
+fn wrong_unsubscribe_flags_close_connection() {
     for version in VERSIONS {
-        let right = unsubscribe(version, 1, &[b"a"]);
-        expect_wrong_flags_refused(&right, true, &[version]);
+        let valid_packet = unsubscribe(version, 1, &[b"a"]);
+        expect_wrong_flags_refused(&valid_packet, true, &[version]);
     }
 }
 
-fn wrong_flags_of_a_disconnect_are_malformed_and_leave_the_will() {
+fn wrong_disconnect_flags_close_connection_and_publish_will() {
     expect_wrong_flags_refused(&[0xe0, 0], false, &VERSIONS);
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut watcher = broker.client(Version::V5, "watcher");
         watcher.subscribe_to("will", QoS::AtMostOnce);
-        let connect = ConnectBytes::new(version, "hostile").flags(0b0000_0110);
+        let connect = RawConnect::new(version, "hostile").flags(0b0000_0110);
         let connect = connect.will_properties(&[]);
-        let connect = connect.field(&join(&[&[0, 4], b"will", &[0, 3], b"bye"]));
-        let mut client = broker.socket(version);
-        client.send_bytes(&connect.bytes());
-        assert_eq!(client.receive().first, 0x20);
+        let connect = connect.payload_field(&join(&[&[0, 4], b"will", &[0, 3], b"bye"]));
+        let mut client = broker.open_socket(version);
+        client.send_bytes(&connect.encode());
+        assert_eq!(client.receive().first_byte, 0x20);
         client.send_bytes(&[0xe1, 0]);
-        client.expect_end(MALFORMED);
+        client.expect_disconnect(MALFORMED);
         watcher.expect_message("will", b"bye");
     }
 }
 
-fn wrong_flags_of_an_auth_end_the_connection() {
+fn wrong_auth_flags_close_connection() {
     let with_method = packet(0xf0, &[0x19, 4, 0x15, 0, 1, b'm']);
-    for right in [vec![0xf0, 0], with_method] {
-        expect_wrong_flags_refused(&right, false, &[Version::V5]);
+    for valid_packet in [vec![0xf0, 0], with_method] {
+        expect_wrong_flags_refused(&valid_packet, false, &[Version::V5]);
     }
 }
 
-fn the_broker_sets_no_reserved_flag() {
+fn broker_sets_no_reserved_flags() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.socket(version);
-        client.send_bytes(&ConnectBytes::new(version, "client").bytes());
-        assert_eq!(client.receive().first, 0x20);
+        let mut client = broker.open_socket(version);
+        client.send_bytes(&RawConnect::new(version, "client").encode());
+        assert_eq!(client.receive().first_byte, 0x20);
         client.send_bytes(&subscribe(version, 1, &[], &[(b"t", 2)]));
-        assert_eq!(client.receive().first, 0x90);
+        assert_eq!(client.receive().first_byte, 0x90);
         client.send_bytes(&unsubscribe(version, 2, &[b"other"]));
-        assert_eq!(client.receive().first, 0xb0);
+        assert_eq!(client.receive().first_byte, 0xb0);
         client.send_bytes(&PINGREQ);
-        let pong = client.receive();
-        assert_eq!((pong.first, pong.body.len()), (PINGRESP[0], 0));
-        // One to itself, so it is on both sides of the exchange.
+        let pingresp = client.receive();
+        assert_eq!((pingresp.first_byte, pingresp.body.len()), (PINGRESP[0], 0));
+        // The client publishes to itself at QoS 2, so it sees both sides of the handshake.
         client.send_bytes(&publish(version, 0b0100, "t", Some(9), &[], b"x"));
-        let mut first = [client.receive().first, client.receive().first];
-        first.sort_unstable();
-        assert_eq!(first, [0x34, 0x50]);
+        let mut first_bytes = [client.receive().first_byte, client.receive().first_byte];
+        first_bytes.sort_unstable();
+        assert_eq!(first_bytes, [0x34, 0x50]);
         client.send_bytes(&acknowledgement(PUBREL, 9));
-        assert_eq!(client.receive().first, 0x70);
+        assert_eq!(client.receive().first_byte, 0x70);
         client.send_bytes(&acknowledgement(PUBREC, 1));
-        assert_eq!(client.receive().first, 0x62);
+        assert_eq!(client.receive().first_byte, 0x62);
         let mut other = broker.client(version, "other");
         other.send_bytes(&publish(version, 0b0010, "none", Some(3), &[], b"x"));
-        assert_eq!(other.receive().first, 0x40);
-        if version.is_5() {
+        assert_eq!(other.receive().first_byte, 0x40);
+        if version.is_v5() {
             other.send_bytes(&[0xc1, 0]);
-            assert_eq!(other.receive().first, 0xe0);
+            assert_eq!(other.receive().first_byte, 0xe0);
         }
     }
 }
 
-fn packets_without_properties_say_so() {
+fn empty_properties_are_sent_as_zero_length() {
     let broker = TestBroker::start();
     let version = Version::V5;
     let mut client = broker.client(version, "client");
@@ -178,37 +183,38 @@ fn packets_without_properties_say_so() {
     client.send_bytes(&unsubscribe(version, 0x0304, &[b"t"]));
     assert_eq!(client.receive().body, [3, 4, 0, 0]);
     client.publish(&message("t", QoS::AtMostOnce, b""));
-    client.expect_silence();
-    // A refusal has a block of properties too.
-    let mut refused = broker.socket(version);
-    let mut connect = ConnectBytes::new(version, "client");
+    client.expect_nothing_pending();
+    // A refusing CONNACK has a Property Length too.
+    let mut refused = broker.open_socket(version);
+    let mut connect = RawConnect::new(version, "client");
     // An authentication method that the broker does not support.
     connect.properties = vec![0x15, 0, 1, b'?'];
-    refused.send_bytes(&connect.bytes());
+    refused.send_bytes(&connect.encode());
     assert_eq!(refused.receive().body, [0, 0x8c, 0]);
 }
 
-fn a_packet_that_does_not_say_so_is_malformed() {
+fn missing_property_length_is_malformed() {
     let broker = TestBroker::start();
+    // PUBLISH, SUBSCRIBE and UNSUBSCRIBE that end before the Property Length.
     for bytes in [
         packet(0x30, &[0, 1, b't']),
         packet(0x82, &[0, 1]),
         packet(0xa2, &[0, 1]),
-        // The length of properties that are not there.
+        // A Property Length that runs past the end of the packet.
         packet(0x30, &[0, 1, b't', 3, 1]),
         packet(0x82, &[0, 1, 9, 0, 1, b't', 0]),
     ] {
         let mut client = broker.client(Version::V5, "hostile");
         client.send_bytes(&bytes);
-        client.expect_end(MALFORMED);
+        client.expect_disconnect(MALFORMED);
     }
-    let mut connect = ConnectBytes::new(Version::V5, "");
+    let mut connect = RawConnect::new(Version::V5, "");
     connect.payload = Vec::new();
-    let mut bytes = connect.bytes();
-    // Without the length of its properties the packet ends too early.
+    let mut bytes = connect.encode();
+    // Remove the Property Length, which is the last byte of this CONNECT.
     bytes.pop();
     bytes[1] -= 1;
-    let mut client = broker.socket(Version::V5);
+    let mut client = broker.open_socket(Version::V5);
     client.send_bytes(&bytes);
-    client.expect_refused();
+    client.expect_any_refusal();
 }

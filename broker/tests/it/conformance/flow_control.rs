@@ -1,4 +1,9 @@
-//! How much may be under way, to a client and from it.
+//! Conformance tests for MQTT 5 flow control: Receive Maximum limits the QoS 1 and 2 messages in
+//! flight in each direction.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
+//! or fail commits to the cluster state.
 
 use std::num::NonZeroU16;
 
@@ -8,112 +13,114 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{
-    PUBACK, PUBCOMP, PUBREC, PUBREL, acknowledgement, publish, refusal, subscribe, unsubscribe,
+use super::connect::persistent_connect;
+use super::raw_packets::{
+    PUBACK, PUBCOMP, PUBREC, PUBREL, ack_with_reason, acknowledgement, publish, subscribe,
+    unsubscribe,
 };
-use super::connect::lasting;
-use crate::support::{Client, TestBroker, id, message};
+use crate::support::{Client, TestBroker, message, to_packet_id};
 
 conformance! {
-    no_more_is_under_way_than_the_client_takes: v5 ["3.3.4-9", "4.9.0-1", "4.9.0-2"];
-    an_acknowledgement_makes_room_for_one_message: v5 ["3.3.4-9", "4.9.0-2"];
-    a_pubrec_alone_makes_no_room: v5 ["3.3.4-9", "4.9.0-2"];
-    a_refusal_makes_room: v5 ["3.3.4-9", "4.4.0-2"];
-    everything_else_goes_on_without_quota: v5 ["3.3.4-10", "4.9.0-3"];
-    what_is_sent_again_counts: v5 ["3.3.4-9", "4.9.0-1"];
-    a_client_that_sends_too_much_is_sent_away: v5 ["3.3.4-7"];
-    messages_of_qos_1_count_while_they_are_not_answered: v5 ["3.3.4-7"];
-    answers_give_a_client_its_quota_back: v5 ["3.3.4-7"];
-    a_client_without_quota_may_send_everything_else: v5 ["3.3.4-8", "4.9.0-3"];
-    qos_0_takes_no_quota: v5 ["3.3.4-10", "4.9.0-2"];
+    broker_respects_client_receive_maximum: v5 ["3.3.4-9", "4.9.0-1", "4.9.0-2"];
+    puback_frees_one_slot: v5 ["3.3.4-9", "4.9.0-2"];
+    pubrec_does_not_free_slot: v5 ["3.3.4-9", "4.9.0-2"];
+    error_ack_frees_slot: v5 ["3.3.4-9", "4.4.0-2"];
+    other_packets_flow_while_window_is_full: v5 ["3.3.4-10", "4.9.0-3"];
+    resent_messages_count_against_window: v5 ["3.3.4-9", "4.9.0-1"];
+    exceeding_receive_maximum_closes_connection: v5 ["3.3.4-7"];
+    unacked_qos1_publishes_count_against_quota: v5 ["3.3.4-7"];
+    acks_restore_client_quota: v5 ["3.3.4-7"];
+    client_without_quota_may_send_other_packets: v5 ["3.3.4-8", "4.9.0-3"];
+    qos0_uses_no_quota: v5 ["3.3.4-10", "4.9.0-2"];
 }
 
-/// A client that takes so many at a time, with more than enough waiting for it.
-fn with_waiting(broker: &TestBroker, receive_maximum: u16, qos: QoS) -> Client {
-    let mut connect = lasting(Version::V5, "client", true);
+/// Connects a subscriber with the given Receive Maximum and publishes 40 numbered messages to it.
+fn subscriber_with_backlog(broker: &TestBroker, receive_maximum: u16, qos: QoS) -> Client {
+    let mut connect = persistent_connect(Version::V5, "client", true);
     connect.receive_maximum = NonZeroU16::new(receive_maximum);
     let mut client = broker.connect(&connect);
     client.subscribe_to("t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
-    for number in 0..40 {
-        publisher.publish(&message("t", qos, &[number]));
+    for sequence in 0..40 {
+        publisher.publish(&message("t", qos, &[sequence]));
     }
     client
 }
 
-fn expect_id(client: &mut Client, number: u8) -> u16 {
-    let received = client.expect_message("t", &[number]);
-    received.publish().packet_id.unwrap().get()
+/// Expects the message numbered `sequence` and returns its packet ID without acknowledging it.
+fn receive_packet_id(client: &mut Client, sequence: u8) -> u16 {
+    let received = client.expect_message("t", &[sequence]);
+    received.as_publish().packet_id.unwrap().get()
 }
 
-fn no_more_is_under_way_than_the_client_takes() {
+fn broker_respects_client_receive_maximum() {
     let broker = TestBroker::start();
     for maximum in [1, 2, 7, 20] {
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            let mut client = with_waiting(&broker, maximum, qos);
-            for number in 0..maximum {
-                expect_id(&mut client, number as u8);
+            let mut client = subscriber_with_backlog(&broker, maximum, qos);
+            for sequence in 0..maximum {
+                receive_packet_id(&mut client, sequence as u8);
             }
-            client.expect_silence();
+            client.expect_nothing_pending();
         }
     }
 }
 
-fn an_acknowledgement_makes_room_for_one_message() {
+fn puback_frees_one_slot() {
     let broker = TestBroker::start();
-    let mut client = with_waiting(&broker, 3, QoS::AtLeastOnce);
-    let mut under_way: Vec<u16> = (0..3)
-        .map(|number| expect_id(&mut client, number))
+    let mut client = subscriber_with_backlog(&broker, 3, QoS::AtLeastOnce);
+    let mut in_flight: Vec<u16> = (0..3)
+        .map(|sequence| receive_packet_id(&mut client, sequence))
         .collect();
-    for number in 3..40 {
-        client.expect_silence();
-        // Not always the oldest.
-        let id = under_way.remove(usize::from(number) % 3);
+    for sequence in 3..40 {
+        client.expect_nothing_pending();
+        // Acknowledge out of order.
+        let id = in_flight.remove(usize::from(sequence) % 3);
         client.send_bytes(&acknowledgement(PUBACK, id));
-        under_way.push(expect_id(&mut client, number));
-        // The same once more is no acknowledgement of anything.
-        if !under_way.contains(&id) {
+        in_flight.push(receive_packet_id(&mut client, sequence));
+        // A duplicate PUBACK must not free another slot.
+        if !in_flight.contains(&id) {
             client.send_bytes(&acknowledgement(PUBACK, id));
         }
     }
-    client.expect_silence();
+    client.expect_nothing_pending();
 }
 
-fn a_pubrec_alone_makes_no_room() {
+fn pubrec_does_not_free_slot() {
     let broker = TestBroker::start();
-    let mut client = with_waiting(&broker, 2, QoS::ExactlyOnce);
-    let mut under_way: Vec<u16> = (0..2)
-        .map(|number| expect_id(&mut client, number))
+    let mut client = subscriber_with_backlog(&broker, 2, QoS::ExactlyOnce);
+    let mut in_flight: Vec<u16> = (0..2)
+        .map(|sequence| receive_packet_id(&mut client, sequence))
         .collect();
-    for number in 2..20 {
-        let id = under_way.remove(0);
+    for sequence in 2..20 {
+        let id = in_flight.remove(0);
         client.send_bytes(&acknowledgement(PUBREC, id));
-        assert_eq!(client.receive().first, PUBREL);
-        client.expect_silence();
+        assert_eq!(client.receive().first_byte, PUBREL);
+        client.expect_nothing_pending();
         client.send_bytes(&acknowledgement(PUBCOMP, id));
-        under_way.push(expect_id(&mut client, number));
-        client.expect_silence();
+        in_flight.push(receive_packet_id(&mut client, sequence));
+        client.expect_nothing_pending();
     }
 }
 
-fn a_refusal_makes_room() {
+fn error_ack_frees_slot() {
     let broker = TestBroker::start();
-    for (qos, first) in [(QoS::AtLeastOnce, PUBACK), (QoS::ExactlyOnce, PUBREC)] {
-        let mut client = with_waiting(&broker, 1, qos);
-        for number in 0..20 {
-            let id = expect_id(&mut client, number);
-            client.expect_silence();
-            client.send_bytes(&refusal(first, id, 0x80));
+    for (qos, first_byte) in [(QoS::AtLeastOnce, PUBACK), (QoS::ExactlyOnce, PUBREC)] {
+        let mut client = subscriber_with_backlog(&broker, 1, qos);
+        for sequence in 0..20 {
+            let id = receive_packet_id(&mut client, sequence);
+            client.expect_nothing_pending();
+            client.send_bytes(&ack_with_reason(first_byte, id, 0x80));
         }
     }
 }
 
-/// While the window is full the broker answers, and sends what is not limited.
-fn everything_else_goes_on_without_quota() {
+/// While the send window is full, the broker still responds to requests and delivers at QoS 0.
+fn other_packets_flow_while_window_is_full() {
     let broker = TestBroker::start();
-    let mut client = with_waiting(&broker, 1, QoS::ExactlyOnce);
-    let id = expect_id(&mut client, 0);
-    client.expect_silence();
+    let mut client = subscriber_with_backlog(&broker, 1, QoS::ExactlyOnce);
+    let id = receive_packet_id(&mut client, 0);
+    client.expect_nothing_pending();
     client.subscribe_to("other", QoS::AtMostOnce);
     assert_eq!(
         client.unsubscribe(&["never"]),
@@ -125,154 +132,158 @@ fn everything_else_goes_on_without_quota() {
     publisher.publish(&message("other", QoS::ExactlyOnce, b"qos 0"));
     client.expect_message("other", b"qos 0");
     client.send_bytes(&acknowledgement(PUBREC, id));
-    assert_eq!(client.receive().first, PUBREL);
-    client.expect_silence();
+    assert_eq!(client.receive().first_byte, PUBREL);
+    client.expect_nothing_pending();
 }
 
-fn what_is_sent_again_counts() {
+fn resent_messages_count_against_window() {
     let broker = TestBroker::start();
-    let mut client = with_waiting(&broker, 5, QoS::AtLeastOnce);
+    let mut client = subscriber_with_backlog(&broker, 5, QoS::AtLeastOnce);
     let ids: Vec<u16> = (0..5)
-        .map(|number| expect_id(&mut client, number))
+        .map(|sequence| receive_packet_id(&mut client, sequence))
         .collect();
-    client.vanish();
-    // The next connection takes fewer than are under way.
-    let mut connect = lasting(Version::V5, "client", false);
+    client.close_without_disconnect();
+    // Reconnect with a Receive Maximum below the number of messages in flight.
+    let mut connect = persistent_connect(Version::V5, "client", false);
     connect.receive_maximum = NonZeroU16::new(2);
     let mut client = broker.connect(&connect);
-    for number in 0..5 {
-        let id = expect_id(&mut client, number);
-        assert_eq!(id, ids[usize::from(number)]);
-        if number > 0 {
-            client.expect_silence();
-            client.send_bytes(&acknowledgement(PUBACK, ids[usize::from(number) - 1]));
+    for sequence in 0..5 {
+        let id = receive_packet_id(&mut client, sequence);
+        assert_eq!(id, ids[usize::from(sequence)]);
+        if sequence > 0 {
+            client.expect_nothing_pending();
+            client.send_bytes(&acknowledgement(PUBACK, ids[usize::from(sequence) - 1]));
         }
     }
-    expect_id(&mut client, 5);
-    client.expect_silence();
+    receive_packet_id(&mut client, 5);
+    client.expect_nothing_pending();
 }
 
-fn narrow(receive_maximum: u16) -> TestBroker {
-    TestBroker::with(Limits {
+fn start_broker_with_receive_maximum(receive_maximum: u16) -> TestBroker {
+    TestBroker::with_limits(Limits {
         receive_maximum: NonZeroU16::new(receive_maximum).unwrap(),
         ..Limits::default()
     })
 }
 
-fn receive_maximum(client: &mut Client) -> Option<u16> {
+fn connect_and_read_receive_maximum(client: &mut Client) -> Option<u16> {
     let connack = client.connect(&Connect::new(Version::V5, "client"));
     match connack.packet() {
-        Packet::ConnAck(connack) => connack.offer.receive_maximum.map(NonZeroU16::get),
-        other => panic!("{other:?} instead of a CONNACK"),
+        Packet::ConnAck(connack) => connack.capabilities.receive_maximum.map(NonZeroU16::get),
+        other => panic!("expected a CONNACK, got {other:?}"),
     }
 }
 
-fn qos_2(id: u16) -> Vec<u8> {
+fn qos2_publish(id: u16) -> Vec<u8> {
     publish(Version::V5, 0b0100, "nobody", Some(id), &[], b"x")
 }
 
-fn a_client_that_sends_too_much_is_sent_away() {
-    let broker = narrow(3);
-    let mut client = broker.socket(Version::V5);
-    assert_eq!(receive_maximum(&mut client), Some(3));
+fn exceeding_receive_maximum_closes_connection() {
+    let broker = start_broker_with_receive_maximum(3);
+    let mut client = broker.open_socket(Version::V5);
+    assert_eq!(connect_and_read_receive_maximum(&mut client), Some(3));
     for id in 1..=3 {
-        client.send_bytes(&qos_2(id));
-        assert_eq!(client.receive().first, PUBREC);
+        client.send_bytes(&qos2_publish(id));
+        assert_eq!(client.receive().first_byte, PUBREC);
     }
-    client.send_bytes(&qos_2(4));
-    client.expect_end(ReasonCode::ReceiveMaximumExceeded);
-    // Of whatever QoS the one too many is.
+    client.send_bytes(&qos2_publish(4));
+    client.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
+    // A QoS 1 publish exceeds the same quota.
     let mut client = broker.client(Version::V5, "client");
     for id in 1..=3 {
-        client.send_bytes(&qos_2(id));
-        assert_eq!(client.receive().first, PUBREC);
+        client.send_bytes(&qos2_publish(id));
+        assert_eq!(client.receive().first_byte, PUBREC);
     }
     client.send_bytes(&publish(Version::V5, 0b0010, "t", Some(4), &[], b"x"));
-    client.expect_end(ReasonCode::ReceiveMaximumExceeded);
+    client.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
 }
 
-/// A message that is to be retained is answered when the cluster has decided it.
-fn messages_of_qos_1_count_while_they_are_not_answered() {
-    let broker = narrow(3);
-    let retained = |id| publish(Version::V5, 0b0011, "t", Some(id), &[], b"x");
-    let mut patient = broker.client(Version::V5, "patient");
-    let mut greedy = broker.client(Version::V5, "greedy");
-    broker.plane.hold_back();
-    for client in [&mut patient, &mut greedy] {
+/// Retained messages are acknowledged only after the cluster commits them, so delaying commits
+/// keeps them unacknowledged.
+fn unacked_qos1_publishes_count_against_quota() {
+    let broker = start_broker_with_receive_maximum(3);
+    let retained_publish = |id| publish(Version::V5, 0b0011, "t", Some(id), &[], b"x");
+    let mut compliant = broker.client(Version::V5, "compliant");
+    let mut violator = broker.client(Version::V5, "violator");
+    broker.control_plane.pause_commits();
+    for client in [&mut compliant, &mut violator] {
         for id in 1..=3 {
-            client.send_bytes(&retained(id));
+            client.send_bytes(&retained_publish(id));
         }
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
-    greedy.send_bytes(&retained(4));
-    greedy.expect_end(ReasonCode::ReceiveMaximumExceeded);
-    broker.plane.decide_all();
+    violator.send_bytes(&retained_publish(4));
+    violator.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
+    broker.control_plane.resume_commits();
     for id in 1..=3 {
-        let puback = patient.receive();
-        assert_eq!((puback.first, &puback.body[..2]), (PUBACK, &[0, id][..]));
+        let puback = compliant.receive();
+        assert_eq!(
+            (puback.first_byte, &puback.body[..2]),
+            (PUBACK, &[0, id][..])
+        );
     }
-    // An answer gives the quota back.
-    broker.plane.hold_back();
+    // The PUBACKs restored the full quota.
+    broker.control_plane.pause_commits();
     for id in 4..=6 {
-        patient.send_bytes(&retained(id));
+        compliant.send_bytes(&retained_publish(id));
     }
-    patient.expect_silence();
-    patient.send_bytes(&retained(7));
-    patient.expect_end(ReasonCode::ReceiveMaximumExceeded);
-    broker.plane.decide_all();
+    compliant.expect_nothing_pending();
+    compliant.send_bytes(&retained_publish(7));
+    compliant.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
+    broker.control_plane.resume_commits();
 }
 
-fn answers_give_a_client_its_quota_back() {
-    let broker = narrow(2);
+fn acks_restore_client_quota() {
+    let broker = start_broker_with_receive_maximum(2);
     let mut client = broker.client(Version::V5, "client");
-    client.send_bytes(&qos_2(1));
-    assert_eq!(client.receive().first, PUBREC);
+    client.send_bytes(&qos2_publish(1));
+    assert_eq!(client.receive().first_byte, PUBREC);
     for _ in 0..10 {
-        // A PUBACK, a PUBCOMP, and a PUBREC that is a refusal.
+        // A PUBACK, a PUBCOMP and a PUBREC with an error code each restore the quota.
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let mut publish = message("nobody", qos, b"x");
-            publish.packet_id = Some(id(2));
+            publish.packet_id = Some(to_packet_id(2));
             client.publish(&publish);
         }
-        let refused = publish(Version::V5, 0b0100, "t", Some(2), &[0x01, 1], b"\xff");
-        client.send_bytes(&refused);
+        let invalid_utf8 = publish(Version::V5, 0b0100, "t", Some(2), &[0x01, 1], b"\xff");
+        client.send_bytes(&invalid_utf8);
         assert_eq!(client.receive().body, [0, 2, 0x99]);
     }
-    // The same message again is no further one.
-    client.send_bytes(&qos_2(1));
-    assert_eq!(client.receive().first, PUBREC);
-    client.send_bytes(&qos_2(2));
-    assert_eq!(client.receive().first, PUBREC);
-    client.send_bytes(&qos_2(1));
-    assert_eq!(client.receive().first, PUBREC);
-    client.send_bytes(&qos_2(3));
-    client.expect_end(ReasonCode::ReceiveMaximumExceeded);
+    // Resending an unreleased packet ID uses no additional quota.
+    client.send_bytes(&qos2_publish(1));
+    assert_eq!(client.receive().first_byte, PUBREC);
+    client.send_bytes(&qos2_publish(2));
+    assert_eq!(client.receive().first_byte, PUBREC);
+    client.send_bytes(&qos2_publish(1));
+    assert_eq!(client.receive().first_byte, PUBREC);
+    client.send_bytes(&qos2_publish(3));
+    client.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
 }
 
-fn a_client_without_quota_may_send_everything_else() {
-    let broker = narrow(1);
+fn client_without_quota_may_send_other_packets() {
+    let broker = start_broker_with_receive_maximum(1);
     let mut client = broker.client(Version::V5, "client");
-    client.send_bytes(&qos_2(1));
-    assert_eq!(client.receive().first, PUBREC);
-    client.expect_silence();
+    client.send_bytes(&qos2_publish(1));
+    assert_eq!(client.receive().first_byte, PUBREC);
+    client.expect_nothing_pending();
     client.send_bytes(&subscribe(Version::V5, 2, &[], &[(b"own", 0)]));
-    assert_eq!(client.receive().first, 0x90);
+    assert_eq!(client.receive().first_byte, 0x90);
     for _ in 0..3 {
         client.send_bytes(&publish(Version::V5, 0, "own", None, &[], b"x"));
         client.expect_message("own", b"x");
     }
     client.send_bytes(&unsubscribe(Version::V5, 3, &[b"own"]));
-    assert_eq!(client.receive().first, 0xb0);
+    assert_eq!(client.receive().first_byte, 0xb0);
     client.send_bytes(&acknowledgement(PUBREL, 1));
-    assert_eq!(client.receive().first, PUBCOMP);
-    client.leave();
+    assert_eq!(client.receive().first_byte, PUBCOMP);
+    client.disconnect();
 }
 
-fn qos_0_takes_no_quota() {
+fn qos0_uses_no_quota() {
     let broker = TestBroker::start();
-    let mut client = with_waiting(&broker, 1, QoS::AtMostOnce);
-    for number in 0..40 {
-        assert_eq!(client.expect_message("t", &[number]).first, 0x30);
+    let mut client = subscriber_with_backlog(&broker, 1, QoS::AtMostOnce);
+    for sequence in 0..40 {
+        assert_eq!(client.expect_message("t", &[sequence]).first_byte, 0x30);
     }
-    client.expect_silence();
+    client.expect_nothing_pending();
 }

@@ -1,4 +1,8 @@
-//! How long a client may be silent.
+//! Conformance tests for keep-alive: the broker disconnects a client that sends nothing for 1.5
+//! times the keep-alive interval.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -9,49 +13,52 @@ use quorate_mqtt::packet::{Connect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{PUBACK, PUBREL, acknowledgement, publish};
-use crate::support::{PATIENCE, Received, TestBroker, VERSIONS, message};
+use super::raw_packets::{PUBACK, PUBREL, acknowledgement, publish};
+use crate::support::{ReceivedPacket, TEST_TIMEOUT, TestBroker, VERSIONS, message};
 
 conformance! {
-    a_silent_client_is_sent_away_after_one_and_a_half_keep_alives:
+    idle_client_is_disconnected_after_keep_alive:
         v5 ["3.1.2-22", "3.2.2-22"], v3 ["3.1.2-24"];
-    what_a_silent_client_gets_does_not_keep_it: v5 ["3.1.2-22"], v3 ["3.1.2-24"];
-    whoever_says_anything_stays: v5 ["3.1.2-22", "3.2.2-22"], v3 ["3.1.2-24"];
-    the_keep_alive_of_the_server_is_the_one_that_counts: v5 ["3.1.2-21"];
+    deliveries_do_not_extend_keep_alive: v5 ["3.1.2-22"], v3 ["3.1.2-24"];
+    any_client_packet_extends_keep_alive: v5 ["3.1.2-22", "3.2.2-22"], v3 ["3.1.2-24"];
+    server_keep_alive_overrides_client_value: v5 ["3.1.2-21"];
 }
 
-/// Long enough that a busy machine is not taken for a broker that comes too late.
+/// Long enough that scheduling delays on a busy machine do not fail the tests.
 const KEEP_ALIVE_S: u16 = 4;
 
-fn connect(version: Version, id: &str) -> Connect<'_> {
+fn connect_with_keep_alive(version: Version, id: &str) -> Connect<'_> {
     let mut connect = Connect::new(version, id);
     connect.keep_alive_s = KEEP_ALIVE_S;
     connect
 }
 
-fn server_keep_alive(connack: &Received) -> Option<u16> {
+fn server_keep_alive(connack: &ReceivedPacket) -> Option<u16> {
     match connack.packet() {
-        Packet::ConnAck(connack) => connack.offer.server_keep_alive_s,
-        other => panic!("{other:?} instead of a CONNACK"),
+        Packet::ConnAck(connack) => connack.capabilities.server_keep_alive_s,
+        other => panic!("expected a CONNACK, got {other:?}"),
     }
 }
 
 /// Asserts that 1.5 keep-alive intervals have passed, allowing for clock rounding. The session
 /// tests in `quorate-mqtt` check the exact deadline.
 fn assert_keep_alive_elapsed(since: Instant) {
-    let silent = since.elapsed();
-    assert!(silent >= Duration::from_millis(5_990), "after {silent:?}");
+    let idle_time = since.elapsed();
+    assert!(
+        idle_time >= Duration::from_millis(5_990),
+        "disconnected too early, after {idle_time:?}"
+    );
 }
 
-fn a_silent_client_is_sent_away_after_one_and_a_half_keep_alives() {
+fn idle_client_is_disconnected_after_keep_alive() {
     let broker = TestBroker::start();
     scope(|scope| {
         for (version, id) in VERSIONS.into_iter().zip(["a", "b", "c"]) {
             let broker = &broker;
             scope.spawn(move || {
-                let mut watcher = broker.client(Version::V5, &format!("of {id}"));
+                let mut watcher = broker.client(Version::V5, &format!("watcher {id}"));
                 watcher.subscribe_to(id, QoS::AtMostOnce);
-                let mut connect = connect(version, id);
+                let mut connect = connect_with_keep_alive(version, id);
                 connect.will = Some(LastWill {
                     topic: id,
                     payload: b"silent",
@@ -60,40 +67,44 @@ fn a_silent_client_is_sent_away_after_one_and_a_half_keep_alives() {
                     delay_s: 0,
                     properties: Default::default(),
                 });
-                let mut silent = broker.socket(version);
+                let mut idle_client = broker.open_socket(version);
                 let since = Instant::now();
-                assert_eq!(server_keep_alive(&silent.connect(&connect)), None);
-                silent.expect_end(ReasonCode::KeepAliveTimeout);
+                assert_eq!(server_keep_alive(&idle_client.connect(&connect)), None);
+                idle_client.expect_disconnect(ReasonCode::KeepAliveTimeout);
                 assert_keep_alive_elapsed(since);
-                // As if the network had failed.
+                // A keep-alive timeout publishes the will, like a network failure.
                 watcher.expect_message(id, b"silent");
             });
         }
     });
 }
 
-fn what_a_silent_client_gets_does_not_keep_it() {
+fn deliveries_do_not_extend_keep_alive() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
-    let mut silent = VERSIONS.map(|version| {
+    let mut idle_clients = VERSIONS.map(|version| {
         let since = Instant::now();
-        let mut client = broker.connect(&connect(version, &version.to_string()));
+        let mut client = broker.connect(&connect_with_keep_alive(version, &version.to_string()));
         client.subscribe_to("t", QoS::AtMostOnce);
         (client, since)
     });
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     scope(|scope| {
         let reader = scope.spawn(|| {
-            for (client, since) in &mut silent {
-                let mut received = Vec::new();
-                while let Some(one) = client.try_receive() {
-                    received.push(one.first);
+            for (client, since) in &mut idle_clients {
+                let mut first_bytes = Vec::new();
+                while let Some(packet) = client.try_receive() {
+                    first_bytes.push(packet.first_byte);
                 }
-                let goodbye = client.version.is_5().then_some(0xe0);
-                assert!(received.contains(&0x30), "it got {received:?}");
+                // Only PUBLISH packets (0x30) arrive, followed in MQTT 5 by a DISCONNECT (0xe0).
+                let expected_disconnect = client.version.is_v5().then_some(0xe0);
+                assert!(
+                    first_bytes.contains(&0x30),
+                    "no PUBLISH among {first_bytes:?}"
+                );
                 assert_eq!(
-                    received.iter().find(|first| **first != 0x30),
-                    goodbye.as_ref()
+                    first_bytes.iter().find(|first_byte| **first_byte != 0x30),
+                    expected_disconnect.as_ref()
                 );
                 assert_keep_alive_elapsed(*since);
             }
@@ -109,58 +120,57 @@ fn what_a_silent_client_gets_does_not_keep_it() {
     });
 }
 
-/// Any packet counts, not only a PINGREQ, and it need not be a welcome one.
-fn whoever_says_anything_stays() {
+/// Every packet counts as activity, not only PINGREQ; even an ack for an unknown packet ID does.
+fn any_client_packet_extends_keep_alive() {
     let broker = TestBroker::start();
-    // Two of them are more than one and a half keep alives, so none of the packets can
-    // be left out.
-    let pause = Duration::from_millis(3_500);
+    // Two intervals exceed 1.5 times the keep-alive, so each packet must reset the timer.
+    let send_interval = Duration::from_millis(3_500);
     scope(|scope| {
         for version in VERSIONS {
             let broker = &broker;
             scope.spawn(move || {
                 let id = format!("{version}");
-                let mut client = broker.socket(version);
-                let connack = client.connect(&connect(version, &id));
+                let mut client = broker.open_socket(version);
+                let connack = client.connect(&connect_with_keep_alive(version, &id));
                 assert_eq!(server_keep_alive(&connack), None);
                 for bytes in [
                     publish(version, 0, "nobody", None, &[], b"x"),
                     acknowledgement(PUBACK, 77),
                     acknowledgement(PUBREL, 77),
                 ] {
-                    sleep(pause);
+                    sleep(send_interval);
                     client.send_bytes(&bytes);
                 }
-                assert_eq!(client.receive().first, 0x70);
-                sleep(pause);
-                client.expect_silence();
+                assert_eq!(client.receive().first_byte, 0x70);
+                sleep(send_interval);
+                client.expect_nothing_pending();
             });
         }
         scope.spawn(|| {
-            // Without a keep alive a client may be silent.
-            let mut client = broker.client(Version::V5, "at ease");
-            sleep(2 * pause);
-            client.expect_silence();
+            // A keep-alive of 0 disables the timeout.
+            let mut client = broker.client(Version::V5, "no keep-alive");
+            sleep(2 * send_interval);
+            client.expect_nothing_pending();
         });
     });
 }
 
-fn the_keep_alive_of_the_server_is_the_one_that_counts() {
-    let broker = TestBroker::with(Limits {
+fn server_keep_alive_overrides_client_value() {
+    let broker = TestBroker::with_limits(Limits {
         server_keep_alive_s: Some(KEEP_ALIVE_S),
         ..Limits::default()
     });
     let mut clients = ["never", "seldom"].map(|id| {
-        let mut connect = connect(Version::V5, id);
+        let mut connect = connect_with_keep_alive(Version::V5, id);
         connect.keep_alive_s = if id == "never" { 0 } else { 600 };
-        let mut client = broker.socket(Version::V5);
+        let mut client = broker.open_socket(Version::V5);
         let since = Instant::now();
         let connack = client.connect(&connect);
         assert_eq!(server_keep_alive(&connack), Some(KEEP_ALIVE_S));
         (client, since)
     });
     for (client, since) in &mut clients {
-        client.expect_end(ReasonCode::KeepAliveTimeout);
+        client.expect_disconnect(ReasonCode::KeepAliveTimeout);
         assert_keep_alive_elapsed(*since);
     }
 }

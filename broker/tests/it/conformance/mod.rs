@@ -1,64 +1,73 @@
-//! Conformance to both standards of MQTT, statement by statement, over real sockets.
+//! Conformance tests for the normative statements of MQTT 3.1.1 and 5.0, run against a broker over
+//! real sockets.
+//!
+//! Each test module covers one packet type or section of the standards and registers its tests with
+//! the `conformance!` macro. Three modules support them:
+//!
+//! - `registry` defines that macro, which maps tests to statements.
+//! - `raw_packets` builds valid and malformed packets without the codec under test.
+//! - `document` checks that every statement has a test and generates the conformance page.
 
 #[macro_use]
 mod registry;
 
 mod acknowledgements;
-mod aliases;
-mod bytes;
 mod connack;
 mod connect;
 mod connect_fields;
-mod data;
+mod data_representation;
 mod disconnect;
 mod document;
 mod enhanced_auth;
 mod errors;
-mod expiry;
 mod fixed_header;
 mod flow_control;
-mod forwarding;
 mod keep_alive;
+mod message_expiry;
 mod ordering;
 mod packet_ids;
 mod packet_size;
 mod ping;
 mod publish;
+mod publish_properties;
 mod qos1;
 mod qos2;
+mod raw_packets;
 mod receipt;
 mod redelivery;
 mod retain;
 mod retain_handling;
 mod scram;
 mod session;
-mod shared;
+mod shared_subscriptions;
 mod suback;
 mod subscribe;
 mod subscription_ids;
+mod topic_aliases;
 mod topics;
 mod transport;
 mod unsubscribe;
 mod websocket;
 mod will;
 
-use registry::Covered;
+use registry::TestCoverage;
 
-/// What the tests of all modules check.
-const COVERED: &[&[Covered]] = &[
+/// The statement coverage of every test module. Add new modules here so that their tests appear on
+/// the conformance page.
+const COVERED: &[&[TestCoverage]] = &[
     acknowledgements::COVERED,
-    aliases::COVERED,
+    topic_aliases::COVERED,
     connack::COVERED,
     connect::COVERED,
     connect_fields::COVERED,
-    data::COVERED,
+    data_representation::COVERED,
     disconnect::COVERED,
     enhanced_auth::COVERED,
     errors::COVERED,
-    expiry::COVERED,
+    message_expiry::COVERED,
     fixed_header::COVERED,
     flow_control::COVERED,
-    forwarding::COVERED,
+    publish_properties::COVERED,
     keep_alive::COVERED,
     ordering::COVERED,
     packet_ids::COVERED,
@@ -73,7 +82,7 @@ const COVERED: &[&[Covered]] = &[
     retain_handling::COVERED,
     scram::COVERED,
     session::COVERED,
-    shared::COVERED,
+    shared_subscriptions::COVERED,
     suback::COVERED,
     subscribe::COVERED,
     subscription_ids::COVERED,

@@ -1,52 +1,63 @@
-//! Messages come in the order in which they went.
+//! Conformance tests for message ordering: messages from one publisher with the same topic and QoS
+//! arrive in publish order.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{PUBCOMP, PUBREC, PUBREL, acknowledgement, publish};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{PUBCOMP, PUBREC, PUBREL, acknowledgement, publish};
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {
-    messages_of_one_client_keep_their_order:
+    order_is_preserved_per_qos:
         v5 ["4.6.0-5", "4.6.0-6"], v3 ["4.6.0-5", "4.6.0-6"];
-    order_is_kept_through_a_small_window: v5 ["4.6.0-5", "4.6.0-6"];
-    order_is_kept_while_a_client_is_away: v5 ["4.6.0-5"], v3 ["4.6.0-6"];
-    what_is_sent_again_keeps_its_order: v5 ["4.6.0-5"], v3 ["4.6.0-6"];
-    releases_are_in_the_order_of_receipts: v5 ["4.6.0-5"], v3 ["4.6.0-6"];
-    answers_are_in_the_order_of_messages: v5 ["4.6.0-5"], v3 ["4.6.0-6"];
-    order_is_kept_for_every_filter: v5 ["4.6.0-6"], v3 ["4.6.0-5"];
+    order_is_preserved_with_small_window: v5 ["4.6.0-5", "4.6.0-6"];
+    order_is_preserved_while_offline: v5 ["4.6.0-5"], v3 ["4.6.0-6"];
+    resent_messages_keep_their_order: v5 ["4.6.0-5"], v3 ["4.6.0-6"];
+    pubrels_follow_pubrec_order: v5 ["4.6.0-5"], v3 ["4.6.0-6"];
+    acks_follow_publish_order: v5 ["4.6.0-5"], v3 ["4.6.0-6"];
+    order_is_preserved_for_every_filter: v5 ["4.6.0-6"], v3 ["4.6.0-5"];
 }
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-fn number(bytes: u16) -> [u8; 2] {
-    bytes.to_be_bytes()
+fn sequence_payload(sequence: u16) -> [u8; 2] {
+    sequence.to_be_bytes()
 }
 
-/// Each QoS by itself and all of them mixed: order holds within a QoS.
-fn messages_of_one_client_keep_their_order() {
-    const MESSAGES: u16 = 600;
+/// Interleaves all three QoS levels and checks the order within each.
+fn order_is_preserved_per_qos() {
+    const MESSAGE_COUNT: u16 = 600;
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
-        // All at once, released later.
-        for at in 0..MESSAGES {
-            let flags = (at % 3 * 2) as u8;
-            let id = (flags > 0).then_some(at + 1);
-            publisher.send_bytes(&publish(version, flags, "t", id, &[], &number(at)));
+        // Publish everything without waiting for acknowledgements.
+        for sequence in 0..MESSAGE_COUNT {
+            let flags = (sequence % 3 * 2) as u8;
+            let id = (flags > 0).then_some(sequence + 1);
+            publisher.send_bytes(&publish(
+                version,
+                flags,
+                "t",
+                id,
+                &[],
+                &sequence_payload(sequence),
+            ));
         }
-        let mut next = [0, 1, 2];
-        for _ in 0..MESSAGES {
+        let mut next_by_qos = [0, 1, 2];
+        for _ in 0..MESSAGE_COUNT {
             let received = loop {
                 let received = client.receive();
-                match received.first & 0xf0 {
+                match received.first_byte & 0xf0 {
                     0x30 => break received,
-                    // The answer to an earlier PUBREC.
+                    // A PUBREL in response to an earlier PUBREC.
                     0x60 => {
                         let id = u16::from_be_bytes([received.body[0], received.body[1]]);
                         client.send_bytes(&acknowledgement(PUBCOMP, id));
@@ -54,164 +65,169 @@ fn messages_of_one_client_keep_their_order() {
                     other => panic!("{other:#x}"),
                 }
             };
-            let publish = received.publish();
-            let expected = &mut next[publish.qos as usize];
-            assert_eq!(publish.payload, number(*expected));
+            let publish = received.as_publish();
+            let expected = &mut next_by_qos[publish.qos as usize];
+            assert_eq!(publish.payload, sequence_payload(*expected));
             *expected += 3;
             if let Some(id) = publish.packet_id {
-                let first = if publish.qos == QoS::AtLeastOnce {
+                let ack_first_byte = if publish.qos == QoS::AtLeastOnce {
                     0x40
                 } else {
                     PUBREC
                 };
-                client.send_bytes(&acknowledgement(first, id.get()));
+                client.send_bytes(&acknowledgement(ack_first_byte, id.get()));
             }
         }
     }
 }
 
-fn order_is_kept_through_a_small_window() {
+fn order_is_preserved_with_small_window() {
     let broker = TestBroker::start();
     for window in [1, 2, 5] {
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            let mut connect = lasting(Version::V5, "client", true);
+            let mut connect = persistent_connect(Version::V5, "client", true);
             connect.receive_maximum = NonZeroU16::new(window);
             let mut client = broker.connect(&connect);
             client.subscribe_to("t", QoS::ExactlyOnce);
             let mut publisher = broker.client(Version::V5, "publisher");
-            for at in 0..50 {
-                publisher.publish(&message("t", qos, &number(at)));
+            for sequence in 0..50 {
+                publisher.publish(&message("t", qos, &sequence_payload(sequence)));
             }
-            take_in_order(&mut client, 0..50);
+            receive_in_order(&mut client, 0..50);
         }
     }
 }
 
-/// Answers each message only when the one after it has come, where there is one.
-fn take_in_order(client: &mut Client, numbers: std::ops::Range<u16>) {
-    for at in numbers {
+/// Expects the messages numbered `sequences` in order. Acknowledges each one and completes QoS 2
+/// handshakes as their PUBRELs arrive.
+fn receive_in_order(client: &mut Client, sequences: std::ops::Range<u16>) {
+    for sequence in sequences {
         let received = loop {
             let received = client.receive();
-            if received.first >> 4 == 3 {
+            if received.first_byte >> 4 == 3 {
                 break received;
             }
-            assert_eq!(received.first, PUBREL);
+            assert_eq!(received.first_byte, PUBREL);
             let id = u16::from_be_bytes([received.body[0], received.body[1]]);
             client.send_bytes(&acknowledgement(PUBCOMP, id));
         };
-        let publish = received.publish();
-        assert_eq!(publish.payload, number(at));
-        let first = if publish.qos == QoS::AtLeastOnce {
+        let publish = received.as_publish();
+        assert_eq!(publish.payload, sequence_payload(sequence));
+        let ack_first_byte = if publish.qos == QoS::AtLeastOnce {
             0x40
         } else {
             PUBREC
         };
-        client.send_bytes(&acknowledgement(first, publish.packet_id.unwrap().get()));
+        client.send_bytes(&acknowledgement(
+            ack_first_byte,
+            publish.packet_id.unwrap().get(),
+        ));
     }
 }
 
-fn order_is_kept_while_a_client_is_away() {
+fn order_is_preserved_while_offline() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::AtLeastOnce);
         let mut publisher = broker.client(version, "publisher");
-        // Before, while, and after it was away, without an answer in between.
-        for at in 0..5 {
-            publisher.publish(&message("t", QoS::AtLeastOnce, &number(at)));
+        // Publish before, during and after the offline period; the client acknowledges nothing
+        // until the end.
+        for sequence in 0..5 {
+            publisher.publish(&message("t", QoS::AtLeastOnce, &sequence_payload(sequence)));
         }
-        client.vanish();
-        for at in 5..100 {
-            publisher.publish(&message("t", QoS::AtLeastOnce, &number(at)));
+        client.close_without_disconnect();
+        for sequence in 5..100 {
+            publisher.publish(&message("t", QoS::AtLeastOnce, &sequence_payload(sequence)));
         }
         let mut client = broker.connect(&connect);
-        for at in 100..110 {
-            publisher.publish(&message("t", QoS::AtLeastOnce, &number(at)));
+        for sequence in 100..110 {
+            publisher.publish(&message("t", QoS::AtLeastOnce, &sequence_payload(sequence)));
         }
-        take_in_order(&mut client, 0..110);
-        client.expect_silence();
+        receive_in_order(&mut client, 0..110);
+        client.expect_nothing_pending();
     }
 }
 
-fn what_is_sent_again_keeps_its_order() {
+fn resent_messages_keep_their_order() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
-        for at in 0..9 {
-            let qos = EVERY_QOS[1 + usize::from(at % 2)];
-            publisher.publish(&message("t", qos, &number(at)));
-            let received = client.expect_message("t", &number(at));
-            // Out of order, so that the ids alone say nothing.
-            if at == 3 || at == 4 {
-                client.acknowledge(&received.publish());
+        for sequence in 0..9 {
+            let qos = EVERY_QOS[1 + usize::from(sequence % 2)];
+            publisher.publish(&message("t", qos, &sequence_payload(sequence)));
+            let received = client.expect_message("t", &sequence_payload(sequence));
+            // Acknowledge two from the middle, so that the in-flight packet IDs have a gap.
+            if sequence == 3 || sequence == 4 {
+                client.acknowledge(&received.as_publish());
             }
         }
         for _ in 0..2 {
-            client.vanish();
+            client.close_without_disconnect();
             client = broker.connect(&connect);
-            for at in [0, 1, 2, 5, 6, 7, 8] {
-                let again = client.expect_message("t", &number(at));
-                assert!(again.publish().duplicate);
+            for sequence in [0, 1, 2, 5, 6, 7, 8] {
+                let resent = client.expect_message("t", &sequence_payload(sequence));
+                assert!(resent.as_publish().duplicate);
             }
         }
     }
 }
 
-fn releases_are_in_the_order_of_receipts() {
+fn pubrels_follow_pubrec_order() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         let mut ids: Vec<u16> = (0..10)
-            .map(|at| {
-                publisher.publish(&message("t", QoS::ExactlyOnce, &number(at)));
-                let received = client.expect_message("t", &number(at));
-                received.publish().packet_id.unwrap().get()
+            .map(|sequence| {
+                publisher.publish(&message("t", QoS::ExactlyOnce, &sequence_payload(sequence)));
+                let received = client.expect_message("t", &sequence_payload(sequence));
+                received.as_publish().packet_id.unwrap().get()
             })
             .collect();
         ids.rotate_left(3);
         ids.swap(2, 8);
-        let receipts: Vec<u8> = ids
+        let pubrecs: Vec<u8> = ids
             .iter()
             .flat_map(|id| acknowledgement(PUBREC, *id))
             .collect();
-        client.send_bytes(&receipts);
+        client.send_bytes(&pubrecs);
         for id in ids {
             let pubrel = client.receive();
             assert_eq!(
-                (pubrel.first, &pubrel.body[..]),
+                (pubrel.first_byte, &pubrel.body[..]),
                 (PUBREL, &id.to_be_bytes()[..])
             );
         }
     }
 }
 
-fn answers_are_in_the_order_of_messages() {
+fn acks_follow_publish_order() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        for (flags, answer) in [(0b0010, 0x40), (0b0100, 0x50)] {
+        for (flags, ack_first_byte) in [(0b0010, 0x40), (0b0100, 0x50)] {
             let mut publisher = broker.client(version, "publisher");
             let ids = [7, 3, 900, 1, 65_535, 2];
-            let all: Vec<u8> = ids
+            let publishes: Vec<u8> = ids
                 .iter()
                 .flat_map(|id| publish(version, flags, "t", Some(*id), &[], b"x"))
                 .collect();
-            publisher.send_bytes(&all);
+            publisher.send_bytes(&publishes);
             for id in ids {
                 let received = publisher.receive();
-                let expected = (answer, &id.to_be_bytes()[..]);
-                assert_eq!((received.first, &received.body[..2]), expected);
+                let expected = (ack_first_byte, &id.to_be_bytes()[..]);
+                assert_eq!((received.first_byte, &received.body[..2]), expected);
             }
         }
     }
 }
 
-fn order_is_kept_for_every_filter() {
+fn order_is_preserved_for_every_filter() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut clients = ["a/b", "a/+", "#", "+/b"].map(|filter| {
@@ -220,12 +236,16 @@ fn order_is_kept_for_every_filter() {
             client
         });
         let mut publisher = broker.client(version, "publisher");
-        for at in 0..100 {
-            publisher.publish(&message("a/b", QoS::AtLeastOnce, &number(at)));
+        for sequence in 0..100 {
+            publisher.publish(&message(
+                "a/b",
+                QoS::AtLeastOnce,
+                &sequence_payload(sequence),
+            ));
         }
         for client in &mut clients {
-            take_in_order(client, 0..100);
-            client.expect_silence();
+            receive_in_order(client, 0..100);
+            client.expect_nothing_pending();
         }
     }
 }

@@ -1,20 +1,24 @@
-//! Delivery with QoS 1.
+//! Conformance tests for the QoS 1 flow (PUBLISH, PUBACK), with the broker as sender and as
+//! receiver.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 
-use super::bytes::{PUBACK, PUBREC, acknowledgement, publish};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{PUBACK, PUBREC, acknowledgement, publish};
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {
-    a_new_message_of_qos_1_is_no_duplicate: v5 ["4.3.2-2"], v3 ["4.3.2-1"];
-    a_message_of_qos_1_is_under_way_until_it_is_acknowledged:
+    first_qos1_delivery_has_no_dup_flag: v5 ["4.3.2-2"], v3 ["4.3.2-1"];
+    qos1_message_is_in_flight_until_puback:
         v5 ["4.3.2-3", "4.4.0-1"], v3 ["4.3.2-1", "4.4.0-1"];
-    a_puback_says_that_the_broker_has_the_message: v5 ["4.3.2-4"], v3 ["4.3.2-2"];
-    an_acknowledged_id_is_of_a_new_message: v5 ["4.3.2-5"], v3 ["4.3.2-2"];
+    puback_transfers_ownership_to_broker: v5 ["4.3.2-4"], v3 ["4.3.2-2"];
+    packet_id_reused_after_puback_is_new_message: v5 ["4.3.2-5"], v3 ["4.3.2-2"];
 }
 
-fn a_new_message_of_qos_1_is_no_duplicate() {
+fn first_qos1_delivery_has_no_dup_flag() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
@@ -22,87 +26,98 @@ fn a_new_message_of_qos_1_is_no_duplicate() {
         let mut publisher = broker.client(version, "publisher");
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             publisher.publish(&message("t", qos, b"x"));
-            let received = client.take_message("t", b"x");
-            assert_eq!(received.first, 0x32);
-            assert!(received.publish().packet_id.is_some());
+            let received = client.expect_and_ack("t", b"x");
+            // PUBLISH with QoS 1 and no DUP flag.
+            assert_eq!(received.first_byte, 0x32);
+            assert!(received.as_publish().packet_id.is_some());
         }
-        // The same for one that had to wait.
-        let connect = lasting(version, "waits", false);
-        let mut waits = broker.connect(&connect);
-        waits.subscribe_to("t", QoS::AtLeastOnce);
-        waits.leave();
+        // The same holds for a message that was queued while the client was offline.
+        let connect = persistent_connect(version, "offline", false);
+        let mut offline = broker.connect(&connect);
+        offline.subscribe_to("t", QoS::AtLeastOnce);
+        offline.disconnect();
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-        assert_eq!(broker.connect(&connect).take_message("t", b"x").first, 0x32);
-        broker.client(version, "waits").leave();
+        assert_eq!(
+            broker
+                .connect(&connect)
+                .expect_and_ack("t", b"x")
+                .first_byte,
+            0x32
+        );
+        broker.client(version, "offline").disconnect();
     }
 }
 
-fn a_message_of_qos_1_is_under_way_until_it_is_acknowledged() {
+fn qos1_message_is_in_flight_until_puback() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::AtLeastOnce);
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-        let id = client.receive().publish().packet_id.unwrap().get();
-        // Neither another id nor another kind of packet acknowledges it.
+        let id = client.receive().as_publish().packet_id.unwrap().get();
+        // Neither a PUBACK with another ID nor a PUBREC acknowledges the message.
         client.send_bytes(&acknowledgement(PUBACK, id + 1));
         client.send_bytes(&acknowledgement(PUBREC, id));
-        client.vanish();
+        client.close_without_disconnect();
         for _ in 0..2 {
             let mut client = broker.connect(&connect);
-            let again = client.expect_message("t", b"x");
+            let resent = client.expect_message("t", b"x");
+            // 0x3a is PUBLISH with QoS 1 and the DUP flag.
             assert_eq!(
-                (again.first, again.publish().packet_id.unwrap().get()),
+                (
+                    resent.first_byte,
+                    resent.as_publish().packet_id.unwrap().get()
+                ),
                 (0x3a, id)
             );
-            client.vanish();
+            client.close_without_disconnect();
         }
         let mut client = broker.connect(&connect);
-        client.take_message("t", b"x");
-        client.expect_silence();
-        client.vanish();
-        broker.connect(&connect).expect_silence();
-        broker.client(version, "client").leave();
+        client.expect_and_ack("t", b"x");
+        client.expect_nothing_pending();
+        client.close_without_disconnect();
+        broker.connect(&connect).expect_nothing_pending();
+        broker.client(version, "client").disconnect();
     }
 }
 
-/// Whoever was to get it gets it, though its publisher is gone.
-fn a_puback_says_that_the_broker_has_the_message() {
+/// After PUBACK the message is delivered even if the publisher disconnects.
+fn puback_transfers_ownership_to_broker() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = lasting(version, "away", false);
-        let mut away = broker.connect(&connect);
-        away.subscribe_to("t", QoS::AtLeastOnce);
-        away.leave();
+        let connect = persistent_connect(version, "offline", false);
+        let mut offline = broker.connect(&connect);
+        offline.subscribe_to("t", QoS::AtLeastOnce);
+        offline.disconnect();
         let mut publisher = broker.client(version, "publisher");
         publisher.send_bytes(&publish(version, 0b0010, "t", Some(0x0708), &[], b"x"));
         let puback = publisher.receive();
-        assert_eq!((puback.first, &puback.body[..]), (PUBACK, &[7, 8][..]));
-        publisher.vanish();
-        broker.connect(&connect).take_message("t", b"x");
-        broker.client(version, "away").leave();
+        assert_eq!((puback.first_byte, &puback.body[..]), (PUBACK, &[7, 8][..]));
+        publisher.close_without_disconnect();
+        broker.connect(&connect).expect_and_ack("t", b"x");
+        broker.client(version, "offline").disconnect();
     }
 }
 
-fn an_acknowledged_id_is_of_a_new_message() {
+fn packet_id_reused_after_puback_is_new_message() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
-        // The same bytes, as a duplicate and not.
+        // The same packet ID and payload, with and without DUP.
         for flags in [0b0010, 0b1010, 0b0010, 0b1010] {
             publisher.send_bytes(&publish(version, flags, "t", Some(9), &[], b"x"));
             assert_eq!(publisher.receive().body, [0, 9]);
-            client.take_message("t", b"x");
+            client.expect_and_ack("t", b"x");
         }
-        // And over another connection.
+        // The same holds on a new connection.
         let mut publisher = broker.client(version, "publisher");
         publisher.send_bytes(&publish(version, 0b1010, "t", Some(9), &[], b"x"));
         assert_eq!(publisher.receive().body, [0, 9]);
-        client.take_message("t", b"x");
-        client.expect_silence();
+        client.expect_and_ack("t", b"x");
+        client.expect_nothing_pending();
     }
 }

@@ -1,256 +1,272 @@
-//! Delivery with QoS 2.
+//! Conformance tests for the QoS 2 flow (PUBLISH, PUBREC, PUBREL, PUBCOMP), with the broker as
+//! sender and as receiver.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
+//! or fail commits to the cluster state.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{PUBACK, PUBCOMP, PUBREC, PUBREL, acknowledgement, publish, refusal};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{
+    PUBACK, PUBCOMP, PUBREC, PUBREL, ack_with_reason, acknowledgement, publish,
+};
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {
-    a_new_message_of_qos_2_is_no_duplicate: v5 ["4.3.3-2"], v3 ["4.3.3-1"];
-    a_message_of_qos_2_is_under_way_until_it_is_received:
+    first_qos2_delivery_has_no_dup_flag: v5 ["4.3.3-2"], v3 ["4.3.3-1"];
+    qos2_message_is_in_flight_until_pubrec:
         v5 ["4.3.3-3", "4.4.0-1"], v3 ["4.3.3-1", "4.4.0-1"];
-    a_pubrec_is_answered_with_a_pubrel: v5 ["4.3.3-4"], v3 ["4.3.3-1"];
-    a_pubrel_is_under_way_until_it_is_completed:
+    pubrec_gets_pubrel: v5 ["4.3.3-4"], v3 ["4.3.3-1"];
+    pubrel_is_resent_until_pubcomp:
         v5 ["4.3.3-5", "4.3.3-6", "4.4.0-1"], v3 ["4.3.3-1", "4.4.0-1"];
-    a_pubrec_says_that_the_broker_has_the_message: v5 ["4.3.3-8"], v3 ["4.3.3-2"];
-    a_refused_id_is_of_a_new_message: v5 ["4.3.3-9"];
-    a_message_is_not_taken_twice_before_it_is_released: v5 ["4.3.3-10"], v3 ["4.3.3-2"];
-    a_message_is_not_taken_twice_over_two_connections: v5 ["4.3.3-10"], v3 ["4.3.3-2"];
-    every_pubrel_is_answered_with_a_pubcomp: v5 ["4.3.3-11"], v3 ["4.3.3-2"];
-    a_released_id_is_of_a_new_message: v5 ["4.3.3-12"], v3 ["4.3.3-2"];
+    pubrec_transfers_ownership_to_broker: v5 ["4.3.3-8"], v3 ["4.3.3-2"];
+    packet_id_reused_after_error_is_new_message: v5 ["4.3.3-9"];
+    duplicate_before_pubrel_is_not_delivered: v5 ["4.3.3-10"], v3 ["4.3.3-2"];
+    duplicate_after_reconnect_is_not_delivered: v5 ["4.3.3-10"], v3 ["4.3.3-2"];
+    every_pubrel_gets_pubcomp: v5 ["4.3.3-11"], v3 ["4.3.3-2"];
+    packet_id_reused_after_pubrel_is_new_message: v5 ["4.3.3-12"], v3 ["4.3.3-2"];
 }
 
-fn a_new_message_of_qos_2_is_no_duplicate() {
+fn first_qos2_delivery_has_no_dup_flag() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
-        assert_eq!(client.take_message("t", b"x").first, 0x34);
-        client.leave();
-        publisher.publish(&message("t", QoS::ExactlyOnce, b"waits"));
+        // 0x34 is PUBLISH with QoS 2 and no DUP flag.
+        assert_eq!(client.expect_and_ack("t", b"x").first_byte, 0x34);
+        client.disconnect();
+        publisher.publish(&message("t", QoS::ExactlyOnce, b"queued"));
         let mut client = broker.connect(&connect);
-        assert_eq!(client.take_message("t", b"waits").first, 0x34);
-        broker.client(version, "client").leave();
+        assert_eq!(client.expect_and_ack("t", b"queued").first_byte, 0x34);
+        broker.client(version, "client").disconnect();
     }
 }
 
-/// A client that keeps its session and has a message that it has not answered.
-fn with_message(broker: &TestBroker, version: Version) -> (Client, u16) {
-    let mut client = broker.connect(&lasting(version, "client", false));
+/// Returns a client with a persistent session and the packet ID of a QoS 2 message that it has
+/// received but not acknowledged.
+fn subscriber_with_unacked_message(broker: &TestBroker, version: Version) -> (Client, u16) {
+    let mut client = broker.connect(&persistent_connect(version, "client", false));
     client.subscribe_to("t", QoS::ExactlyOnce);
     let mut publisher = broker.client(version, "publisher");
     publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
     let received = client.expect_message("t", b"x");
-    let id = received.publish().packet_id.unwrap().get();
+    let id = received.as_publish().packet_id.unwrap().get();
     (client, id)
 }
 
-fn a_message_of_qos_2_is_under_way_until_it_is_received() {
+fn qos2_message_is_in_flight_until_pubrec() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let (mut client, id) = with_message(&broker, version);
-        // None of these is a PUBREC for it.
+        let (mut client, id) = subscriber_with_unacked_message(&broker, version);
+        // Neither PUBACK nor PUBCOMP can stand in for PUBREC.
         client.send_bytes(&acknowledgement(PUBACK, id));
         client.send_bytes(&acknowledgement(PUBCOMP, id));
-        client.vanish();
+        client.close_without_disconnect();
         for _ in 0..2 {
-            let mut client = broker.connect(&lasting(version, "client", false));
-            let again = client.expect_message("t", b"x");
+            let mut client = broker.connect(&persistent_connect(version, "client", false));
+            let resent = client.expect_message("t", b"x");
+            // 0x3c is PUBLISH with QoS 2 and the DUP flag.
             assert_eq!(
-                (again.first, again.publish().packet_id.unwrap().get()),
+                (
+                    resent.first_byte,
+                    resent.as_publish().packet_id.unwrap().get()
+                ),
                 (0x3c, id)
             );
-            client.vanish();
+            client.close_without_disconnect();
         }
-        let mut client = broker.connect(&lasting(version, "client", false));
-        client.take_message("t", b"x");
-        client.expect_silence();
+        let mut client = broker.connect(&persistent_connect(version, "client", false));
+        client.expect_and_ack("t", b"x");
+        client.expect_nothing_pending();
     }
 }
 
 fn expect_pubrel(client: &mut Client, id: u16) {
     let pubrel = client.receive();
     assert_eq!(
-        (pubrel.first, &pubrel.body[..]),
+        (pubrel.first_byte, &pubrel.body[..]),
         (PUBREL, &id.to_be_bytes()[..])
     );
 }
 
-fn a_pubrec_is_answered_with_a_pubrel() {
+fn pubrec_gets_pubrel() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let (mut client, id) = with_message(&broker, version);
+        let (mut client, id) = subscriber_with_unacked_message(&broker, version);
         client.send_bytes(&acknowledgement(PUBREC, id));
         expect_pubrel(&mut client, id);
-        client.expect_silence();
-        // A second one changes nothing.
+        client.expect_nothing_pending();
+        // A duplicate PUBREC gets another PUBREL.
         client.send_bytes(&acknowledgement(PUBREC, id));
         expect_pubrel(&mut client, id);
         client.send_bytes(&acknowledgement(PUBCOMP, id));
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
-    // A code below 0x80 is a yes, and one from there on is a no.
-    for (reason, is_answered) in [(0x00, true), (0x10, true), (0x80, false), (0x97, false)] {
+    // Reason codes below 0x80 mean success; the others end the flow without a PUBREL.
+    for (reason, expects_pubrel) in [(0x00, true), (0x10, true), (0x80, false), (0x97, false)] {
         let broker = TestBroker::start();
-        let (mut client, id) = with_message(&broker, Version::V5);
-        client.send_bytes(&refusal(PUBREC, id, reason));
-        if is_answered {
+        let (mut client, id) = subscriber_with_unacked_message(&broker, Version::V5);
+        client.send_bytes(&ack_with_reason(PUBREC, id, reason));
+        if expects_pubrel {
             expect_pubrel(&mut client, id);
         }
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
 }
 
-fn a_pubrel_is_under_way_until_it_is_completed() {
+fn pubrel_is_resent_until_pubcomp() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let (mut client, id) = with_message(&broker, version);
+        let (mut client, id) = subscriber_with_unacked_message(&broker, version);
         client.send_bytes(&acknowledgement(PUBREC, id));
         expect_pubrel(&mut client, id);
-        client.vanish();
+        client.close_without_disconnect();
         for _ in 0..2 {
-            let mut client = broker.connect(&lasting(version, "client", false));
+            let mut client = broker.connect(&persistent_connect(version, "client", false));
             expect_pubrel(&mut client, id);
-            // The message itself does not come again.
-            client.expect_silence();
-            client.vanish();
+            // The PUBLISH itself is not resent.
+            client.expect_nothing_pending();
+            client.close_without_disconnect();
         }
-        let mut client = broker.connect(&lasting(version, "client", false));
+        let mut client = broker.connect(&persistent_connect(version, "client", false));
         expect_pubrel(&mut client, id);
         client.send_bytes(&acknowledgement(PUBCOMP, id));
-        client.expect_silence();
-        client.vanish();
+        client.expect_nothing_pending();
+        client.close_without_disconnect();
         broker
-            .connect(&lasting(version, "client", false))
-            .expect_silence();
+            .connect(&persistent_connect(version, "client", false))
+            .expect_nothing_pending();
     }
 }
 
-fn a_pubrec_says_that_the_broker_has_the_message() {
+fn pubrec_transfers_ownership_to_broker() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = lasting(version, "away", false);
-        let mut away = broker.connect(&connect);
-        away.subscribe_to("t", QoS::ExactlyOnce);
-        away.leave();
+        let connect = persistent_connect(version, "offline", false);
+        let mut offline = broker.connect(&connect);
+        offline.subscribe_to("t", QoS::ExactlyOnce);
+        offline.disconnect();
         let mut publisher = broker.client(version, "publisher");
         publisher.send_bytes(&publish(version, 0b0100, "t", Some(0x0708), &[], b"x"));
         let pubrec = publisher.receive();
-        assert_eq!((pubrec.first, &pubrec.body[..]), (PUBREC, &[7, 8][..]));
-        // It need not be released for that.
-        publisher.vanish();
-        broker.connect(&connect).take_message("t", b"x");
-        broker.client(version, "away").leave();
+        assert_eq!((pubrec.first_byte, &pubrec.body[..]), (PUBREC, &[7, 8][..]));
+        // Delivery does not wait for PUBREL.
+        publisher.close_without_disconnect();
+        broker.connect(&connect).expect_and_ack("t", b"x");
+        broker.client(version, "offline").disconnect();
     }
 }
 
-fn a_refused_id_is_of_a_new_message() {
+fn packet_id_reused_after_error_is_new_message() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
     client.subscribe_to("t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
-    // Said to be text, and no text.
-    let refused = publish(Version::V5, 0b0100, "t", Some(9), &[0x01, 1], b"\xff");
-    publisher.send_bytes(&refused);
+    // The payload is declared as UTF-8 but is invalid.
+    let invalid_utf8 = publish(Version::V5, 0b0100, "t", Some(9), &[0x01, 1], b"\xff");
+    publisher.send_bytes(&invalid_utf8);
     let pubrec = publisher.receive();
     assert_eq!(
-        (pubrec.first, &pubrec.body[..]),
+        (pubrec.first_byte, &pubrec.body[..]),
         (PUBREC, &[0, 9, 0x99][..])
     );
     for flags in [0b0100, 0b1100] {
         publisher.send_bytes(&publish(Version::V5, flags, "t", Some(9), &[], b"x"));
         assert_eq!(publisher.receive().body, [0, 9]);
-        client.take_message("t", b"x");
+        client.expect_and_ack("t", b"x");
         publisher.send_bytes(&acknowledgement(PUBREL, 9));
         assert_eq!(publisher.receive().body, [0, 9]);
     }
-    // The same when it is the cluster that does not take it.
-    broker.plane.cut_off(true);
+    // The same holds when the error comes from an unreachable cluster.
+    broker.control_plane.set_unavailable(true);
     publisher.send_bytes(&publish(Version::V5, 0b0101, "u", Some(9), &[], b"x"));
     let pubrec = publisher.receive();
     assert_eq!(
-        (pubrec.first, &pubrec.body[..]),
+        (pubrec.first_byte, &pubrec.body[..]),
         (PUBREC, &[0, 9, 0x80][..])
     );
-    broker.plane.cut_off(false);
+    broker.control_plane.set_unavailable(false);
     publisher.send_bytes(&publish(Version::V5, 0b0100, "t", Some(9), &[], b"y"));
     assert_eq!(publisher.receive().body, [0, 9]);
-    client.take_message("t", b"y");
+    client.expect_and_ack("t", b"y");
 }
 
-fn a_message_is_not_taken_twice_before_it_is_released() {
+fn duplicate_before_pubrel_is_not_delivered() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
-        for (at, flags) in [0b0100, 0b1100, 0b0100, 0b1100].into_iter().enumerate() {
+        for (attempt, flags) in [0b0100, 0b1100, 0b0100, 0b1100].into_iter().enumerate() {
             publisher.send_bytes(&publish(version, flags, "t", Some(9), &[], b"x"));
             let pubrec = publisher.receive();
-            assert_eq!((pubrec.first, &pubrec.body[..]), (PUBREC, &[0, 9][..]));
-            if at == 0 {
-                client.take_message("t", b"x");
+            assert_eq!((pubrec.first_byte, &pubrec.body[..]), (PUBREC, &[0, 9][..]));
+            if attempt == 0 {
+                client.expect_and_ack("t", b"x");
             }
-            client.expect_silence();
+            client.expect_nothing_pending();
         }
-        // Another id is another message.
+        // A different packet ID is a new message.
         publisher.send_bytes(&publish(version, 0b0100, "t", Some(10), &[], b"x"));
         assert_eq!(publisher.receive().body, [0, 10]);
-        client.take_message("t", b"x");
+        client.expect_and_ack("t", b"x");
     }
 }
 
-fn a_message_is_not_taken_twice_over_two_connections() {
+fn duplicate_after_reconnect_is_not_delivered() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::ExactlyOnce);
-        let connect = lasting(version, "publisher", false);
-        for round in 0..3 {
+        let connect = persistent_connect(version, "publisher", false);
+        for attempt in 0..3 {
             let mut publisher = broker.connect(&connect);
-            let flags = if round == 0 { 0b0100 } else { 0b1100 };
+            let flags = if attempt == 0 { 0b0100 } else { 0b1100 };
             publisher.send_bytes(&publish(version, flags, "t", Some(9), &[], b"x"));
             assert_eq!(publisher.receive().body, [0, 9]);
-            if round == 0 {
-                client.take_message("t", b"x");
+            if attempt == 0 {
+                client.expect_and_ack("t", b"x");
             }
-            client.expect_silence();
-            publisher.vanish();
+            client.expect_nothing_pending();
+            publisher.close_without_disconnect();
         }
-        // A session that begins anew has forgotten it.
+        // A clean start discards the unreleased packet ID.
         let mut publisher = broker.client(version, "publisher");
         publisher.send_bytes(&publish(version, 0b0100, "t", Some(9), &[], b"x"));
         assert_eq!(publisher.receive().body, [0, 9]);
-        client.take_message("t", b"x");
-        publisher.vanish();
+        client.expect_and_ack("t", b"x");
+        publisher.close_without_disconnect();
     }
 }
 
-fn every_pubrel_is_answered_with_a_pubcomp() {
+fn every_pubrel_gets_pubcomp() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut publisher = broker.client(version, "publisher");
         publisher.send_bytes(&publish(version, 0b0100, "t", Some(9), &[], b"x"));
-        assert_eq!(publisher.receive().first, PUBREC);
-        // The second comes after the first was answered, perhaps in vain.
+        assert_eq!(publisher.receive().first_byte, PUBREC);
+        // The second PUBREL simulates a lost PUBCOMP and gets Packet Identifier not found.
         for reason in [0, 0x92] {
             publisher.send_bytes(&acknowledgement(PUBREL, 9));
             let pubcomp = publisher.receive();
-            assert_eq!((pubcomp.first, &pubcomp.body[..2]), (PUBCOMP, &[0, 9][..]));
-            let said = pubcomp.body.get(2).copied().unwrap_or(0);
-            assert_eq!(said, if version.is_5() { reason } else { 0 });
+            assert_eq!(
+                (pubcomp.first_byte, &pubcomp.body[..2]),
+                (PUBCOMP, &[0, 9][..])
+            );
+            let actual_reason = pubcomp.body.get(2).copied().unwrap_or(0);
+            assert_eq!(actual_reason, if version.is_v5() { reason } else { 0 });
         }
         publisher.send_bytes(&acknowledgement(PUBREL, 0xffff));
         assert_eq!(publisher.receive().body[..2], [0xff, 0xff]);
     }
 }
 
-fn a_released_id_is_of_a_new_message() {
+fn packet_id_reused_after_pubrel_is_new_message() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
@@ -259,10 +275,10 @@ fn a_released_id_is_of_a_new_message() {
         for flags in [0b0100, 0b1100, 0b0100] {
             publisher.send_bytes(&publish(version, flags, "t", Some(9), &[], b"x"));
             assert_eq!(publisher.receive().body, [0, 9]);
-            client.take_message("t", b"x");
+            client.expect_and_ack("t", b"x");
             publisher.send_bytes(&acknowledgement(PUBREL, 9));
             assert_eq!(publisher.receive().body, [0, 9]);
         }
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
 }

@@ -1,73 +1,77 @@
-//! What it means that the broker has taken a message.
+//! Conformance tests for message receipt: once the broker accepts a message, it adds it to every
+//! session with a matching subscription.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{PUBREL, acknowledgement, publish};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{PUBREL, acknowledgement, publish};
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {
-    a_message_is_in_the_session_of_everybody_who_wants_it: v5 ["4.5.0-1"], v3 ["4.5.0-1"];
-    a_message_is_acknowledged_whoever_wants_it: v3 ["4.5.0-2"];
-    a_will_is_in_the_sessions_too: v5 ["4.5.0-1"], v3 ["4.5.0-1"];
+    message_is_added_to_every_matching_session: v5 ["4.5.0-1"], v3 ["4.5.0-1"];
+    publish_is_acked_regardless_of_subscribers: v3 ["4.5.0-2"];
+    will_is_added_to_offline_sessions: v5 ["4.5.0-1"], v3 ["4.5.0-1"];
 }
 
-fn a_message_is_in_the_session_of_everybody_who_wants_it() {
+fn message_is_added_to_every_matching_session() {
     for version in VERSIONS {
         let broker = TestBroker::start();
         let filters = ["t/x", "t/+", "#", "t/#", "+/x"];
-        let away: Vec<String> = (0..10).map(|number| format!("away{number}")).collect();
-        for (id, filter) in away.iter().zip(filters.into_iter().cycle()) {
-            let mut client = broker.connect(&lasting(version, id, false));
+        let offline_ids: Vec<String> = (0..10).map(|number| format!("offline{number}")).collect();
+        for (id, filter) in offline_ids.iter().zip(filters.into_iter().cycle()) {
+            let mut client = broker.connect(&persistent_connect(version, id, false));
             client.subscribe_to(filter, QoS::ExactlyOnce);
-            client.leave();
+            client.disconnect();
         }
-        let mut other = broker.connect(&lasting(version, "other", false));
-        other.subscribe_to("t", QoS::ExactlyOnce);
-        let mut present = broker.client(version, "present");
-        present.subscribe_to("t/x", QoS::ExactlyOnce);
+        let mut non_matching = broker.connect(&persistent_connect(version, "other", false));
+        non_matching.subscribe_to("t", QoS::ExactlyOnce);
+        let mut online = broker.client(version, "online");
+        online.subscribe_to("t/x", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&message("t/x", QoS::AtLeastOnce, b"1"));
         publisher.publish(&message("t/x", QoS::ExactlyOnce, b"2"));
-        present.take_message("t/x", b"1");
-        present.take_message("t/x", b"2");
-        for id in &away {
-            let mut client = broker.connect(&lasting(version, id, false));
-            client.take_message("t/x", b"1");
-            client.take_message("t/x", b"2");
-            client.expect_silence();
+        online.expect_and_ack("t/x", b"1");
+        online.expect_and_ack("t/x", b"2");
+        for id in &offline_ids {
+            let mut client = broker.connect(&persistent_connect(version, id, false));
+            client.expect_and_ack("t/x", b"1");
+            client.expect_and_ack("t/x", b"2");
+            client.expect_nothing_pending();
         }
-        other.expect_silence();
+        non_matching.expect_nothing_pending();
     }
 }
 
-/// A subscriber that answers nothing keeps no publisher from its answer.
-fn a_message_is_acknowledged_whoever_wants_it() {
+/// A subscriber that acknowledges nothing does not hold up the publisher's acknowledgements.
+fn publish_is_acked_regardless_of_subscribers() {
     let broker = TestBroker::start();
     for version in [Version::V3_1, Version::V3_1_1] {
-        let mut silent = broker.client(version, "silent");
-        silent.subscribe_to("t", QoS::ExactlyOnce);
+        let mut unresponsive = broker.client(version, "silent");
+        unresponsive.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
-        // More than may be under way to it.
+        // Publish more messages than the subscriber's in-flight window holds.
         for id in 1..100 {
             publisher.send_bytes(&publish(version, 0b0010, "t", Some(id), &[], b"x"));
-            assert_eq!(publisher.receive().first, 0x40);
+            assert_eq!(publisher.receive().first_byte, 0x40);
             publisher.send_bytes(&publish(version, 0b0100, "t", Some(id), &[], b"x"));
-            assert_eq!(publisher.receive().first, 0x50);
+            assert_eq!(publisher.receive().first_byte, 0x50);
             publisher.send_bytes(&acknowledgement(PUBREL, id));
-            assert_eq!(publisher.receive().first, 0x70);
+            assert_eq!(publisher.receive().first_byte, 0x70);
         }
     }
 }
 
-fn a_will_is_in_the_sessions_too() {
+fn will_is_added_to_offline_sessions() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let mut away = broker.connect(&lasting(version, "away", false));
-        away.subscribe_to("will", QoS::ExactlyOnce);
-        away.leave();
-        let mut connect = lasting(version, "mortal", true);
+        let mut subscriber = broker.connect(&persistent_connect(version, "offline", false));
+        subscriber.subscribe_to("will", QoS::ExactlyOnce);
+        subscriber.disconnect();
+        let mut connect = persistent_connect(version, "with-will", true);
         connect.will = Some(quorate_mqtt::packet::LastWill {
             topic: "will",
             payload: b"bye",
@@ -76,9 +80,9 @@ fn a_will_is_in_the_sessions_too() {
             delay_s: 0,
             properties: Default::default(),
         });
-        broker.connect(&connect).vanish();
-        let mut away = broker.connect(&lasting(version, "away", false));
-        let received = away.take_message("will", b"bye");
-        assert_eq!(received.publish().qos, QoS::ExactlyOnce);
+        broker.connect(&connect).close_without_disconnect();
+        let mut subscriber = broker.connect(&persistent_connect(version, "offline", false));
+        let received = subscriber.expect_and_ack("will", b"bye");
+        assert_eq!(received.as_publish().qos, QoS::ExactlyOnce);
     }
 }

@@ -1,4 +1,8 @@
-//! What is sent again, and when.
+//! Conformance tests for redelivery: unacknowledged PUBLISH and PUBREL packets are resent when a
+//! session resumes, and at no other time.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -7,33 +11,38 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{PUBACK, PUBREC, PUBREL, acknowledgement, refusal};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{PUBACK, PUBREC, PUBREL, ack_with_reason, acknowledgement};
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {
-    what_is_sent_again_has_its_id_and_the_duplicate_flag:
+    resent_publish_keeps_packet_id_and_sets_dup:
         v5 ["3.3.1-1", "4.4.0-1"], v3 ["3.3.1-1", "4.4.0-1", "2.3.1-4"];
-    nothing_is_sent_again_over_the_same_connection: v5 ["4.4.0-1"], v3 ["4.4.0-1"];
-    what_was_acknowledged_is_not_sent_again: v5 ["4.4.0-1"], v3 ["4.4.0-1", "4.3.2-1", "4.3.3-1"];
-    what_was_refused_is_not_sent_again: v5 ["4.4.0-2"];
-    what_is_sent_again_is_as_it_was: v5 ["4.4.0-1", "3.3.1-3"], v3 ["4.4.0-1", "3.3.1-3"];
+    nothing_is_resent_on_same_connection: v5 ["4.4.0-1"], v3 ["4.4.0-1"];
+    acked_messages_are_not_resent: v5 ["4.4.0-1"], v3 ["4.4.0-1", "4.3.2-1", "4.3.3-1"];
+    rejected_messages_are_not_resent: v5 ["4.4.0-2"];
+    resent_publish_is_unchanged: v5 ["4.4.0-1", "3.3.1-3"], v3 ["4.4.0-1", "3.3.1-3"];
 }
 
-/// Publishes these, and returns the packet ids with which they come to the client.
-fn publish_to(broker: &TestBroker, client: &mut Client, all: &[(QoS, &[u8])]) -> Vec<u16> {
+/// Publishes `messages` and returns the packet IDs with which `client` receives them, without
+/// acknowledging any.
+fn publish_and_receive(
+    broker: &TestBroker,
+    client: &mut Client,
+    messages: &[(QoS, &[u8])],
+) -> Vec<u16> {
     let mut publisher = broker.client(client.version, "publisher");
-    let ids = all.iter().map(|(qos, payload)| {
+    let ids = messages.iter().map(|(qos, payload)| {
         publisher.publish(&message("t", *qos, payload));
         let received = client.expect_message("t", payload);
-        assert_eq!(received.publish().qos, *qos);
-        received.publish().packet_id.unwrap().get()
+        assert_eq!(received.as_publish().qos, *qos);
+        received.as_publish().packet_id.unwrap().get()
     });
     ids.collect()
 }
 
-fn what_is_sent_again_has_its_id_and_the_duplicate_flag() {
-    let all: [(QoS, &[u8]); 4] = [
+fn resent_publish_keeps_packet_id_and_sets_dup() {
+    let messages: [(QoS, &[u8]); 4] = [
         (QoS::AtLeastOnce, b"1"),
         (QoS::ExactlyOnce, b"2"),
         (QoS::ExactlyOnce, b"3"),
@@ -41,50 +50,51 @@ fn what_is_sent_again_has_its_id_and_the_duplicate_flag() {
     ];
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::ExactlyOnce);
-        let ids = publish_to(&broker, &mut client, &all);
+        let ids = publish_and_receive(&broker, &mut client, &messages);
         client.send_bytes(&acknowledgement(PUBREC, ids[1]));
-        assert_eq!(client.receive().first, PUBREL);
-        // However the connection ends: by itself, by a goodbye, by another one.
-        client.vanish();
+        assert_eq!(client.receive().first_byte, PUBREL);
+        // End the connection in each way: network close, DISCONNECT and dropping the socket.
+        client.close_without_disconnect();
         for round in 0..3 {
             let mut client = broker.connect(&connect);
-            let again = client.receive();
+            // 0x3a and 0x3c are PUBLISH with the DUP flag, at QoS 1 and QoS 2.
+            let resent = client.receive();
             assert_eq!(
-                (again.first, &again.body[3..5]),
+                (resent.first_byte, &resent.body[3..5]),
                 (0x3a, &ids[0].to_be_bytes()[..])
             );
-            let again = client.receive();
+            let resent = client.receive();
             assert_eq!(
-                (again.first, &again.body[..]),
+                (resent.first_byte, &resent.body[..]),
                 (PUBREL, &ids[1].to_be_bytes()[..])
             );
-            let again = client.receive();
+            let resent = client.receive();
             assert_eq!(
-                (again.first, &again.body[3..5]),
+                (resent.first_byte, &resent.body[3..5]),
                 (0x3c, &ids[2].to_be_bytes()[..])
             );
-            let again = client.receive();
+            let resent = client.receive();
             assert_eq!(
-                (again.first, &again.body[3..5]),
+                (resent.first_byte, &resent.body[3..5]),
                 (0x3a, &ids[3].to_be_bytes()[..])
             );
-            client.expect_silence();
+            client.expect_nothing_pending();
             match round {
-                0 => client.leave(),
+                0 => client.disconnect(),
                 1 => drop(client),
-                _ => client.vanish(),
+                _ => client.close_without_disconnect(),
             }
         }
     }
 }
 
-fn nothing_is_sent_again_over_the_same_connection() {
+fn nothing_is_resent_on_same_connection() {
     let broker = TestBroker::start();
     let mut clients = VERSIONS.map(|version| {
-        let mut client = broker.connect(&lasting(version, &version.to_string(), false));
+        let mut client = broker.connect(&persistent_connect(version, &version.to_string(), false));
         client.subscribe_to("t", QoS::ExactlyOnce);
         client
     });
@@ -95,18 +105,18 @@ fn nothing_is_sent_again_over_the_same_connection() {
             client.expect_message("t", b"x");
         }
     }
-    // Neither with time nor when other things happen.
+    // Neither elapsed time nor other traffic triggers a resend.
     sleep(Duration::from_millis(1_200));
     publisher.publish(&message("t", QoS::AtLeastOnce, b"y"));
     for client in &mut clients {
         client.expect_message("t", b"y");
-        client.subscribe(&[("t", SubscriptionOptions::of_qos(QoS::ExactlyOnce))]);
-        client.expect_silence();
+        client.subscribe(&[("t", SubscriptionOptions::from_qos(QoS::ExactlyOnce))]);
+        client.expect_nothing_pending();
     }
 }
 
-fn what_was_acknowledged_is_not_sent_again() {
-    let all: [(QoS, &[u8]); 4] = [
+fn acked_messages_are_not_resent() {
+    let messages: [(QoS, &[u8]); 4] = [
         (QoS::AtLeastOnce, b"1"),
         (QoS::ExactlyOnce, b"2"),
         (QoS::AtLeastOnce, b"3"),
@@ -114,63 +124,68 @@ fn what_was_acknowledged_is_not_sent_again() {
     ];
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::ExactlyOnce);
-        let ids = publish_to(&broker, &mut client, &all);
+        let ids = publish_and_receive(&broker, &mut client, &messages);
         client.send_bytes(&acknowledgement(PUBACK, ids[2]));
         client.send_bytes(&acknowledgement(PUBREC, ids[1]));
-        assert_eq!(client.receive().first, PUBREL);
+        assert_eq!(client.receive().first_byte, PUBREL);
         client.send_bytes(&acknowledgement(0x70, ids[1]));
-        client.vanish();
+        client.close_without_disconnect();
         let mut client = broker.connect(&connect);
-        client.take_message("t", b"1");
-        client.take_message("t", b"4");
-        client.expect_silence();
-        client.vanish();
-        broker.connect(&connect).expect_silence();
+        client.expect_and_ack("t", b"1");
+        client.expect_and_ack("t", b"4");
+        client.expect_nothing_pending();
+        client.close_without_disconnect();
+        broker.connect(&connect).expect_nothing_pending();
     }
 }
 
-fn what_was_refused_is_not_sent_again() {
+fn rejected_messages_are_not_resent() {
     let broker = TestBroker::start();
-    let connect = lasting(Version::V5, "client", false);
+    let connect = persistent_connect(Version::V5, "client", false);
     let mut client = broker.connect(&connect);
     client.subscribe_to("t", QoS::ExactlyOnce);
-    for (qos, first) in [(QoS::AtLeastOnce, PUBACK), (QoS::ExactlyOnce, PUBREC)] {
+    for (qos, first_byte) in [(QoS::AtLeastOnce, PUBACK), (QoS::ExactlyOnce, PUBREC)] {
         for reason in [0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99] {
-            let ids = publish_to(&broker, &mut client, &[(qos, b"refused"), (qos, b"kept")]);
-            client.send_bytes(&refusal(first, ids[0], reason));
-            client.vanish();
+            let ids = publish_and_receive(
+                &broker,
+                &mut client,
+                &[(qos, b"refused"), (qos, b"unacked")],
+            );
+            client.send_bytes(&ack_with_reason(first_byte, ids[0], reason));
+            client.close_without_disconnect();
             client = broker.connect(&connect);
-            let again = client.take_message("t", b"kept");
-            assert_eq!(again.publish().packet_id.unwrap().get(), ids[1]);
-            client.expect_silence();
+            let resent = client.expect_and_ack("t", b"unacked");
+            assert_eq!(resent.as_publish().packet_id.unwrap().get(), ids[1]);
+            client.expect_nothing_pending();
         }
     }
 }
 
-/// Though its topic has been retained otherwise and the subscription has changed.
-fn what_is_sent_again_is_as_it_was() {
+/// Only the DUP flag differs, even though the retained message was deleted and the subscription's
+/// QoS lowered in the meantime.
+fn resent_publish_is_unchanged() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         let mut publisher = broker.client(version, "publisher");
-        let mut retained = message("t", QoS::ExactlyOnce, b"kept");
+        let mut retained = message("t", QoS::ExactlyOnce, b"unacked");
         retained.retain = true;
         publisher.publish(&retained);
         client.subscribe_to("t", QoS::ExactlyOnce);
-        let first = client.expect_message("t", b"kept");
+        let original = client.expect_message("t", b"unacked");
         retained.payload = b"";
         publisher.publish(&retained);
-        client.take_message("t", b"");
+        client.expect_and_ack("t", b"");
         client.subscribe_to("t", QoS::AtMostOnce);
-        client.vanish();
+        client.close_without_disconnect();
         let mut client = broker.connect(&connect);
-        let again = client.take_message("t", b"kept");
-        assert_eq!(again.first, first.first | 0b1000);
-        assert_eq!(again.body, first.body);
-        client.expect_silence();
+        let resent = client.expect_and_ack("t", b"unacked");
+        assert_eq!(resent.first_byte, original.first_byte | 0b1000);
+        assert_eq!(resent.body, original.body);
+        client.expect_nothing_pending();
     }
 }

@@ -1,26 +1,30 @@
-//! Which test checks which statements of the standards.
+//! The `conformance!` macro, which registers each conformance test together with the normative MQTT
+//! statements that it checks. The conformance page is generated from these records.
 
-/// A test, and the statements that it would fail for if the broker broke them.
+/// A test and the normative statements that it checks.
 #[derive(Debug)]
-pub(crate) struct Covered {
+pub(crate) struct TestCoverage {
+    /// Name of the test function.
     pub(crate) test: &'static str,
-    /// The module that it is in: `it::conformance::connect`.
+    /// Path of the test's module, such as `it::conformance::connect`.
     pub(crate) module: &'static str,
-    /// By edition of the standard, as the list of statements calls it.
+    /// Pairs of an MQTT version (`5.0` or `3.1.1`) and statement IDs (such as `MQTT-3.1.0-1`).
     pub(crate) statements: &'static [(&'static str, &'static [&'static str])],
 }
 
-/// Names the tests of a module and what each of them checks: the one place for both.
-/// A function that is named here runs as a test, one that is not is dead code, and a
-/// name without a function does not compile.
+/// Declares a module's tests, one per entry: `test_name: v5 ["3.1.0-1"], v3 ["3.1.0-1"];`.
+///
+/// Generates a `#[test]` wrapper for each function and a `COVERED` constant with the mapping. The
+/// list cannot drift from the code: an unlisted function is reported as dead code, and an entry
+/// without a function does not compile.
 macro_rules! conformance {
-    ($($test:ident: $($edition:ident [$($statement:literal),* $(,)?]),+;)*) => {
-        pub(crate) const COVERED: &[$crate::conformance::registry::Covered] = &[$(
-            $crate::conformance::registry::Covered {
+    ($($test:ident: $($version:ident [$($statement:literal),* $(,)?]),+;)*) => {
+        pub(crate) const COVERED: &[$crate::conformance::registry::TestCoverage] = &[$(
+            $crate::conformance::registry::TestCoverage {
                 test: stringify!($test),
                 module: module_path!(),
                 statements: &[$(
-                    (conformance!(@$edition), &[$(concat!("MQTT-", $statement)),*])
+                    (conformance!(@$version), &[$(concat!("MQTT-", $statement)),*])
                 ),+],
             }
         ),*];

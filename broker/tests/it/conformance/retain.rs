@@ -1,4 +1,8 @@
-//! Messages that are kept for those who subscribe later.
+//! Conformance tests for retained messages: storing, replacing and deleting them, and the RETAIN
+//! flag on deliveries.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Publish, SubscriptionOptions};
@@ -7,73 +11,73 @@ use quorate_mqtt::version::Version;
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {
-    a_retained_message_replaces_the_one_before: v5 ["3.3.1-5"], v3 ["3.3.1-5"];
-    a_new_subscription_gets_the_last_retained_message_of_each_topic:
+    retained_message_replaces_previous: v5 ["3.3.1-5"], v3 ["3.3.1-5"];
+    new_subscription_gets_latest_retained_per_topic:
         v5 ["3.3.1-5", "3.3.1-9"], v3 ["3.3.1-6"];
-    each_of_many_retained_messages_comes_once: v5 ["3.3.1-9"], v3 ["3.3.1-6"];
-    a_retained_message_of_qos_0_replaces_any_other: v5 ["3.3.1-5"], v3 ["3.3.1-7"];
-    an_empty_payload_removes_the_retained_message: v5 ["3.3.1-6"], v3 ["3.3.1-10"];
-    an_empty_payload_is_not_retained: v5 ["3.3.1-7"], v3 ["3.3.1-11"];
-    a_message_without_the_flag_changes_nothing_that_is_retained:
+    many_retained_messages_are_each_sent_once: v5 ["3.3.1-9"], v3 ["3.3.1-6"];
+    qos0_retained_message_replaces_previous: v5 ["3.3.1-5"], v3 ["3.3.1-7"];
+    empty_payload_deletes_retained_message: v5 ["3.3.1-6"], v3 ["3.3.1-10"];
+    empty_payload_is_not_retained: v5 ["3.3.1-7"], v3 ["3.3.1-11"];
+    non_retained_publish_keeps_retained_message:
         v5 ["3.3.1-8"], v3 ["3.3.1-12"];
-    the_flag_is_set_for_a_new_subscription: v3 ["3.3.1-8"];
-    the_flag_is_not_set_for_an_established_subscription: v5 ["3.3.1-12"], v3 ["3.3.1-9"];
-    the_flag_is_kept_for_who_wants_it_as_published: v5 ["3.3.1-13"];
-    a_retained_message_outlives_its_publisher_and_its_sessions: v5 ["3.3.1-5"], v3 ["3.3.1-5"];
+    retain_flag_is_set_for_new_subscription: v3 ["3.3.1-8"];
+    retain_flag_is_cleared_for_live_delivery: v5 ["3.3.1-12"], v3 ["3.3.1-9"];
+    retain_as_published_preserves_flag: v5 ["3.3.1-13"];
+    retained_message_outlives_publisher_session: v5 ["3.3.1-5"], v3 ["3.3.1-5"];
 }
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-fn retained<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<'a> {
+fn retained_message<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<'a> {
     let mut publish = message(topic, qos, payload);
     publish.retain = true;
     publish
 }
 
-/// Publishes, and waits until it is known to be retained.
-fn settle(publisher: &mut Client, publish: &Publish<'_>) {
+/// Publishes and waits until the cluster has committed any resulting change to retained messages.
+fn publish_and_wait(publisher: &mut Client, publish: &Publish<'_>) {
     publisher.publish(publish);
-    // With QoS 0 nobody says so; what is proposed later is decided later.
-    let last = retained("settled", QoS::AtLeastOnce, b"");
-    publisher.publish(&last);
+    // QoS 0 has no ack. Commits are ordered, so the ack of a later retained publish covers it.
+    let barrier = retained_message("barrier", QoS::AtLeastOnce, b"");
+    publisher.publish(&barrier);
 }
 
-/// What a client that subscribes now gets, with its QoS.
+/// Asserts the retained payload and QoS that a new subscriber receives, in every MQTT version.
 fn expect_retained(broker: &TestBroker, topic: &str, expected: Option<(&[u8], QoS)>) {
     for version in VERSIONS {
-        let mut late = broker.client(version, "late");
-        late.subscribe_to(topic, QoS::ExactlyOnce);
+        let mut subscriber = broker.client(version, "late");
+        subscriber.subscribe_to(topic, QoS::ExactlyOnce);
         if let Some((payload, qos)) = expected {
-            let received = late.take_message(topic, payload);
-            let publish = received.publish();
+            let received = subscriber.expect_and_ack(topic, payload);
+            let publish = received.as_publish();
             assert_eq!((publish.qos, publish.retain), (qos, true));
         }
-        late.expect_silence();
+        subscriber.expect_nothing_pending();
     }
 }
 
-fn a_retained_message_replaces_the_one_before() {
+fn retained_message_replaces_previous() {
     for version in VERSIONS {
         let broker = TestBroker::start();
         let mut publisher = broker.client(version, "publisher");
-        for (before, after) in EVERY_QOS
+        for (old_qos, new_qos) in EVERY_QOS
             .into_iter()
-            .flat_map(|before| EVERY_QOS.map(|after| (before, after)))
+            .flat_map(|old_qos| EVERY_QOS.map(|new_qos| (old_qos, new_qos)))
         {
-            settle(&mut publisher, &retained("t", before, b"before"));
-            expect_retained(&broker, "t", Some((b"before", before)));
-            settle(&mut publisher, &retained("t", after, b"after"));
-            expect_retained(&broker, "t", Some((b"after", after)));
+            publish_and_wait(&mut publisher, &retained_message("t", old_qos, b"before"));
+            expect_retained(&broker, "t", Some((b"before", old_qos)));
+            publish_and_wait(&mut publisher, &retained_message("t", new_qos, b"after"));
+            expect_retained(&broker, "t", Some((b"after", new_qos)));
         }
     }
 }
 
-fn a_new_subscription_gets_the_last_retained_message_of_each_topic() {
+fn new_subscription_gets_latest_retained_per_topic() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
-    for round in [b"1", b"2"] {
+    for payload in [b"1", b"2"] {
         for topic in ["a/x", "a/y", "a/x/deep", "b/x", "a", "$hidden/a"] {
-            publisher.publish(&retained(topic, QoS::AtLeastOnce, round));
+            publisher.publish(&retained_message(topic, QoS::AtLeastOnce, payload));
         }
     }
     for version in VERSIONS {
@@ -86,138 +90,145 @@ fn a_new_subscription_gets_the_last_retained_message_of_each_topic() {
             ("$hidden/+", &["$hidden/a"]),
             ("c/#", &[]),
         ] {
-            let mut late = broker.client(version, "late");
-            late.subscribe_to(filter, QoS::AtLeastOnce);
-            let mut found: Vec<String> = topics
+            let mut subscriber = broker.client(version, "late");
+            subscriber.subscribe_to(filter, QoS::AtLeastOnce);
+            let mut received_topics: Vec<String> = topics
                 .iter()
                 .map(|_| {
-                    let received = late.receive();
-                    late.acknowledge(&received.publish());
-                    assert_eq!(received.publish().payload, b"2");
-                    received.publish().topic.to_owned()
+                    let received = subscriber.receive();
+                    subscriber.acknowledge(&received.as_publish());
+                    assert_eq!(received.as_publish().payload, b"2");
+                    received.as_publish().topic.to_owned()
                 })
                 .collect();
-            found.sort_unstable();
-            assert_eq!(found, topics, "{filter}");
-            late.expect_silence();
+            received_topics.sort_unstable();
+            assert_eq!(received_topics, topics, "{filter}");
+            subscriber.expect_nothing_pending();
         }
     }
 }
 
-/// More than may be under way at a time, and than one look at the cluster's state gives.
-fn each_of_many_retained_messages_comes_once() {
-    const TOPICS: usize = 200;
+/// Uses more retained messages than fit in the in-flight window or in one read of the cluster
+/// state.
+fn many_retained_messages_are_each_sent_once() {
+    const TOPIC_COUNT: usize = 200;
     let broker = TestBroker::start();
     for qos in EVERY_QOS {
         let mut publisher = broker.client(Version::V5, "publisher");
         let prefix = qos as u8;
-        let topics: Vec<String> = (0..TOPICS)
+        let topics: Vec<String> = (0..TOPIC_COUNT)
             .map(|number| format!("{prefix}/{number:03}"))
             .collect();
         for topic in &topics {
-            publisher.publish(&retained(topic, qos, topic.as_bytes()));
+            publisher.publish(&retained_message(topic, qos, topic.as_bytes()));
         }
-        settle(&mut publisher, &retained("other", QoS::AtLeastOnce, b"x"));
+        publish_and_wait(
+            &mut publisher,
+            &retained_message("other", QoS::AtLeastOnce, b"x"),
+        );
         for version in VERSIONS {
-            let mut late = broker.client(version, "late");
-            // As often as it subscribes.
+            let mut subscriber = broker.client(version, "late");
+            // Each SUBSCRIBE delivers the full set again.
             for _ in 0..2 {
-                late.subscribe_to(&format!("{prefix}/+"), QoS::ExactlyOnce);
-                let mut found: Vec<String> = topics
+                subscriber.subscribe_to(&format!("{prefix}/+"), QoS::ExactlyOnce);
+                let mut received_topics: Vec<String> = topics
                     .iter()
                     .map(|_| {
-                        let received = late.receive();
-                        let publish = received.publish();
-                        late.acknowledge(&publish);
+                        let received = subscriber.receive();
+                        let publish = received.as_publish();
+                        subscriber.acknowledge(&publish);
                         assert_eq!((publish.qos, publish.retain), (qos, true));
                         assert_eq!(publish.payload, publish.topic.as_bytes());
                         publish.topic.to_owned()
                     })
                     .collect();
-                late.expect_silence();
-                found.sort_unstable();
-                assert_eq!(found, topics, "{version}");
+                subscriber.expect_nothing_pending();
+                received_topics.sort_unstable();
+                assert_eq!(received_topics, topics, "{version}");
             }
         }
     }
 }
 
-fn a_retained_message_of_qos_0_replaces_any_other() {
+fn qos0_retained_message_replaces_previous() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&retained("t", QoS::ExactlyOnce, b"before"));
-        settle(&mut publisher, &retained("t", QoS::AtMostOnce, b"after"));
+        publisher.publish(&retained_message("t", QoS::ExactlyOnce, b"before"));
+        publish_and_wait(
+            &mut publisher,
+            &retained_message("t", QoS::AtMostOnce, b"after"),
+        );
         expect_retained(&broker, "t", Some((b"after", QoS::AtMostOnce)));
     }
 }
 
-fn an_empty_payload_removes_the_retained_message() {
+fn empty_payload_deletes_retained_message() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for qos in EVERY_QOS {
             let mut publisher = broker.client(version, "publisher");
-            publisher.publish(&retained("t", QoS::AtLeastOnce, b"kept"));
-            publisher.publish(&retained("t/other", QoS::AtLeastOnce, b"kept"));
-            let mut present = broker.client(version, "present");
-            present.subscribe_to("t", QoS::ExactlyOnce);
-            present.take_message("t", b"kept");
-            settle(&mut publisher, &retained("t", qos, b""));
-            // It is a message like any other for who is there.
-            let received = present.take_message("t", b"");
+            publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"retained"));
+            publisher.publish(&retained_message("t/other", QoS::AtLeastOnce, b"retained"));
+            let mut online = broker.client(version, "online");
+            online.subscribe_to("t", QoS::ExactlyOnce);
+            online.expect_and_ack("t", b"retained");
+            publish_and_wait(&mut publisher, &retained_message("t", qos, b""));
+            // Existing subscribers receive the empty message as a normal delivery.
+            let received = online.expect_and_ack("t", b"");
             assert_eq!(
-                (received.publish().qos, received.publish().retain),
+                (received.as_publish().qos, received.as_publish().retain),
                 (qos, false)
             );
             expect_retained(&broker, "t", None);
-            expect_retained(&broker, "t/other", Some((b"kept", QoS::AtLeastOnce)));
+            expect_retained(&broker, "t/other", Some((b"retained", QoS::AtLeastOnce)));
         }
     }
 }
 
-fn an_empty_payload_is_not_retained() {
+fn empty_payload_is_not_retained() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for qos in EVERY_QOS {
             let mut publisher = broker.client(version, "publisher");
-            settle(&mut publisher, &retained("never", qos, b""));
+            publish_and_wait(&mut publisher, &retained_message("never", qos, b""));
             expect_retained(&broker, "never", None);
         }
     }
 }
 
-fn a_message_without_the_flag_changes_nothing_that_is_retained() {
+fn non_retained_publish_keeps_retained_message() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for qos in EVERY_QOS {
             let mut publisher = broker.client(version, "publisher");
-            publisher.publish(&retained("t", QoS::AtLeastOnce, b"kept"));
-            settle(&mut publisher, &message("t", qos, b"passes"));
-            expect_retained(&broker, "t", Some((b"kept", QoS::AtLeastOnce)));
-            settle(&mut publisher, &message("t", qos, b""));
-            expect_retained(&broker, "t", Some((b"kept", QoS::AtLeastOnce)));
-            settle(&mut publisher, &message("other", qos, b"passes"));
+            publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"retained"));
+            publish_and_wait(&mut publisher, &message("t", qos, b"live"));
+            expect_retained(&broker, "t", Some((b"retained", QoS::AtLeastOnce)));
+            publish_and_wait(&mut publisher, &message("t", qos, b""));
+            expect_retained(&broker, "t", Some((b"retained", QoS::AtLeastOnce)));
+            publish_and_wait(&mut publisher, &message("other", qos, b"live"));
             expect_retained(&broker, "other", None);
         }
     }
 }
 
-fn the_flag_is_set_for_a_new_subscription() {
+fn retain_flag_is_set_for_new_subscription() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
-    publisher.publish(&retained("t", QoS::AtLeastOnce, b"kept"));
+    publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"retained"));
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
-        // In bytes, for each QoS; subscribing again makes it new again.
-        for (qos, first) in EVERY_QOS.into_iter().zip([0x31, 0x33, 0x33]) {
+        // The low bit of the first byte is RETAIN. Subscribing again counts as a new subscription.
+        for (qos, first_byte) in EVERY_QOS.into_iter().zip([0x31, 0x33, 0x33]) {
             client.subscribe_to("t", qos);
-            let received = client.take_message("t", b"kept");
-            assert_eq!(received.first, first);
+            let received = client.expect_and_ack("t", b"retained");
+            assert_eq!(received.first_byte, first_byte);
         }
     }
 }
 
-fn the_flag_is_not_set_for_an_established_subscription() {
+fn retain_flag_is_cleared_for_live_delivery() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for qos in EVERY_QOS {
@@ -229,17 +240,17 @@ fn the_flag_is_not_set_for_an_established_subscription() {
                 let mut publish = message(&topic, qos, b"x");
                 publish.retain = retain;
                 publisher.publish(&publish);
-                let received = client.take_message(&topic, b"x");
-                assert_eq!(received.first, 0x30 | (qos as u8) << 1);
+                let received = client.expect_and_ack(&topic, b"x");
+                assert_eq!(received.first_byte, 0x30 | (qos as u8) << 1);
             }
         }
     }
 }
 
-fn the_flag_is_kept_for_who_wants_it_as_published() {
+fn retain_as_published_preserves_flag() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
-    let mut options = SubscriptionOptions::of_qos(QoS::ExactlyOnce);
+    let mut options = SubscriptionOptions::from_qos(QoS::ExactlyOnce);
     options.retain_as_published = true;
     client.subscribe(&[("t", options)]);
     let mut publisher = broker.client(Version::V3_1_1, "publisher");
@@ -248,29 +259,34 @@ fn the_flag_is_kept_for_who_wants_it_as_published() {
             let mut publish = message("t", qos, b"x");
             publish.retain = retain;
             publisher.publish(&publish);
-            let received = client.take_message("t", b"x");
-            assert_eq!(received.first, 0x30 | (qos as u8) << 1 | u8::from(retain));
+            let received = client.expect_and_ack("t", b"x");
+            assert_eq!(
+                received.first_byte,
+                0x30 | (qos as u8) << 1 | u8::from(retain)
+            );
         }
     }
-    // Back to how it is without the option.
-    client.subscribe(&[("t", SubscriptionOptions::of_qos(QoS::AtMostOnce))]);
-    client.take_message("t", b"x");
-    publisher.publish(&retained("t", QoS::AtLeastOnce, b"y"));
-    assert_eq!(client.take_message("t", b"y").first, 0x30);
+    // Subscribing again without the option restores the default.
+    client.subscribe(&[("t", SubscriptionOptions::from_qos(QoS::AtMostOnce))]);
+    client.expect_and_ack("t", b"x");
+    publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"y"));
+    assert_eq!(client.expect_and_ack("t", b"y").first_byte, 0x30);
 }
 
-fn a_retained_message_outlives_its_publisher_and_its_sessions() {
+fn retained_message_outlives_publisher_session() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&retained(
+        publisher.publish(&retained_message(
             "t",
             QoS::AtLeastOnce,
             version.to_string().as_bytes(),
         ));
-        publisher.leave();
-        // The session is discarded, and begins anew.
-        broker.client(version, "publisher").vanish();
+        publisher.disconnect();
+        // A clean start discards the publisher's session.
+        broker
+            .client(version, "publisher")
+            .close_without_disconnect();
         let expected = version.to_string();
         expect_retained(&broker, "t", Some((expected.as_bytes(), QoS::AtLeastOnce)));
     }

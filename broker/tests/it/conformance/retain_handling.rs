@@ -1,17 +1,21 @@
-//! Which retained messages a subscriber of version 5 wants.
+//! Conformance tests for the MQTT 5 Retain Handling option, which controls whether a SUBSCRIBE
+//! delivers retained messages.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use super::connect::lasting;
+use super::connect::persistent_connect;
 use crate::support::{Client, TestBroker, message};
 
 conformance! {
-    always_means_with_every_subscribe: v5 ["3.3.1-9", "3.8.4-4"];
-    if_new_means_with_the_first_subscribe: v5 ["3.3.1-10"];
-    never_means_with_no_subscribe: v5 ["3.3.1-11"];
-    a_subscription_is_not_new_when_its_session_is_resumed: v5 ["3.3.1-10"];
+    always_sends_retained_on_every_subscribe: v5 ["3.3.1-9", "3.8.4-4"];
+    if_new_sends_retained_on_first_subscribe: v5 ["3.3.1-10"];
+    never_sends_no_retained_messages: v5 ["3.3.1-11"];
+    resumed_subscription_is_not_new: v5 ["3.3.1-10"];
 }
 
 fn broker_with_retained() -> TestBroker {
@@ -28,72 +32,76 @@ fn broker_with_retained() -> TestBroker {
 fn options(retain_handling: RetainHandling) -> SubscriptionOptions {
     SubscriptionOptions {
         retain_handling,
-        ..SubscriptionOptions::of_qos(QoS::AtLeastOnce)
+        ..SubscriptionOptions::from_qos(QoS::AtLeastOnce)
     }
 }
 
-/// Subscribes to `a/+`, and expects both retained messages of it or none.
-fn expect_after_subscribe(client: &mut Client, handling: RetainHandling, comes: bool) {
+/// Subscribes to `a/+` and expects either both matching retained messages or none.
+fn subscribe_and_check_retained(
+    client: &mut Client,
+    handling: RetainHandling,
+    expects_retained: bool,
+) {
     client.subscribe(&[("a/+", options(handling))]);
-    if comes {
+    if expects_retained {
         for topic in ["a/1", "a/2"] {
-            let received = client.take_message(topic, topic.as_bytes());
-            assert!(received.publish().retain);
+            let received = client.expect_and_ack(topic, topic.as_bytes());
+            assert!(received.as_publish().retain);
         }
     }
-    client.expect_silence();
+    client.expect_nothing_pending();
 }
 
-fn always_means_with_every_subscribe() {
+fn always_sends_retained_on_every_subscribe() {
     let broker = broker_with_retained();
     let mut client = broker.client(Version::V5, "client");
     for _ in 0..3 {
-        expect_after_subscribe(&mut client, RetainHandling::Always, true);
+        subscribe_and_check_retained(&mut client, RetainHandling::Always, true);
     }
-    // Also after it did not want any.
-    expect_after_subscribe(&mut client, RetainHandling::Never, false);
-    expect_after_subscribe(&mut client, RetainHandling::Always, true);
+    // `Always` also applies when it replaces a subscription that used `Never`.
+    subscribe_and_check_retained(&mut client, RetainHandling::Never, false);
+    subscribe_and_check_retained(&mut client, RetainHandling::Always, true);
 }
 
-fn if_new_means_with_the_first_subscribe() {
+fn if_new_sends_retained_on_first_subscribe() {
     let broker = broker_with_retained();
     let mut client = broker.client(Version::V5, "client");
-    expect_after_subscribe(&mut client, RetainHandling::IfNew, true);
-    expect_after_subscribe(&mut client, RetainHandling::IfNew, false);
+    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, true);
+    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, false);
     client.unsubscribe(&["a/+"]);
-    expect_after_subscribe(&mut client, RetainHandling::IfNew, true);
-    // Another filter of the same topics is another subscription.
+    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, true);
+    // A different filter is a new subscription, even if it matches the same topics.
     client.subscribe(&[("a/1", options(RetainHandling::IfNew))]);
-    client.take_message("a/1", b"a/1");
-    client.expect_silence();
-    // The second filter of this packet is not new any more.
-    let twice = [("b/1", options(RetainHandling::IfNew)); 2];
-    client.subscribe(&twice);
-    client.take_message("b/1", b"b/1");
-    client.expect_silence();
+    client.expect_and_ack("a/1", b"a/1");
+    client.expect_nothing_pending();
+    // A filter repeated within one SUBSCRIBE is new only the first time.
+    let duplicate_filters = [("b/1", options(RetainHandling::IfNew)); 2];
+    client.subscribe(&duplicate_filters);
+    client.expect_and_ack("b/1", b"b/1");
+    client.expect_nothing_pending();
 }
 
-fn never_means_with_no_subscribe() {
+fn never_sends_no_retained_messages() {
     let broker = broker_with_retained();
     let mut client = broker.client(Version::V5, "client");
     for _ in 0..2 {
-        expect_after_subscribe(&mut client, RetainHandling::Never, false);
+        subscribe_and_check_retained(&mut client, RetainHandling::Never, false);
     }
-    // New messages come.
+    // Live messages are still delivered.
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("a/1", QoS::AtLeastOnce, b"new"));
-    client.take_message("a/1", b"new");
+    client.expect_and_ack("a/1", b"new");
 }
 
-fn a_subscription_is_not_new_when_its_session_is_resumed() {
+fn resumed_subscription_is_not_new() {
     let broker = broker_with_retained();
-    let mut client = broker.connect(&lasting(Version::V5, "client", false));
-    expect_after_subscribe(&mut client, RetainHandling::IfNew, true);
-    client.leave();
-    let mut client = broker.connect(&lasting(Version::V5, "client", false));
-    client.expect_silence();
-    expect_after_subscribe(&mut client, RetainHandling::IfNew, false);
-    client.leave();
-    let mut client = broker.connect(&lasting(Version::V5, "client", true));
-    expect_after_subscribe(&mut client, RetainHandling::IfNew, true);
+    let mut client = broker.connect(&persistent_connect(Version::V5, "client", false));
+    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, true);
+    client.disconnect();
+    let mut client = broker.connect(&persistent_connect(Version::V5, "client", false));
+    client.expect_nothing_pending();
+    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, false);
+    client.disconnect();
+    let mut client = broker.connect(&persistent_connect(Version::V5, "client", true));
+    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, true);
 }

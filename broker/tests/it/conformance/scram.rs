@@ -1,4 +1,7 @@
-//! Authentication in several steps, with the method that there is.
+//! Conformance tests for MQTT 5 enhanced authentication and re-authentication, using SCRAM.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use std::num::NonZeroU32;
 
@@ -8,32 +11,35 @@ use quorate_mqtt::version::Version;
 
 use crate::support::scram_client::{METHOD, ScramClient};
 use crate::support::users::UserFile;
-use crate::support::{Client, Received, TestBroker};
+use crate::support::{Client, ReceivedPacket, TestBroker};
 
 conformance! {
-    an_unknown_method_is_refused: v5 ["4.12.0-1"];
-    a_step_of_the_broker_says_that_it_goes_on: v5 ["4.12.0-2"];
-    a_step_of_the_client_says_that_it_goes_on: v5 ["4.12.0-3"];
-    a_wrong_proof_is_refused_at_any_step: v5 ["4.12.0-4"];
-    every_step_names_the_method: v5 ["4.12.0-5"];
-    a_failed_renewal_ends_the_connection: v5 ["4.12.1-2"];
-    an_auth_leaves_out_what_makes_it_too_large: v5 ["3.15.2-2", "3.15.2-3", "3.1.2-24"];
-    who_takes_no_challenge_is_refused: v5 ["3.1.2-24"];
-    who_takes_no_challenge_of_a_renewal_is_sent_away: v5 ["3.1.2-24"];
+    unknown_auth_method_is_refused: v5 ["4.12.0-1"];
+    broker_challenge_uses_continue_code: v5 ["4.12.0-2"];
+    client_response_must_use_continue_code: v5 ["4.12.0-3"];
+    bad_auth_data_is_refused_at_any_step: v5 ["4.12.0-4"];
+    every_auth_step_names_the_method: v5 ["4.12.0-5"];
+    failed_reauthentication_closes_connection: v5 ["4.12.1-2"];
+    auth_omits_properties_to_fit: v5 ["3.15.2-2", "3.15.2-3", "3.1.2-24"];
+    oversized_challenge_refuses_connect: v5 ["3.1.2-24"];
+    oversized_reauth_challenge_closes_connection: v5 ["3.1.2-24"];
 }
 
 const NONCE: &str = "fyko+d2lbbFgONRv9qkx";
 
-fn guarded(test: &str) -> (TestBroker, UserFile) {
-    let users = UserFile::new(&format!("conformance-{test}"), &[("alice", "pencil")]);
-    (TestBroker::guarded(users.config(false)), users)
+fn start_broker_with_auth(test_name: &str) -> (TestBroker, UserFile) {
+    let users = UserFile::new(&format!("conformance-{test_name}"), &[("alice", "pencil")]);
+    (
+        TestBroker::with_authentication(users.auth_config(false)),
+        users,
+    )
 }
 
-fn alice() -> ScramClient<'static> {
+fn alice_scram_client() -> ScramClient<'static> {
     ScramClient::new("alice", "pencil", NONCE)
 }
 
-fn auth<'a>(reason: ReasonCode, method: &'a str, data: &'a [u8]) -> Packet<'a> {
+fn auth_packet<'a>(reason: ReasonCode, method: &'a str, data: &'a [u8]) -> Packet<'a> {
     Packet::Auth(Auth {
         reason,
         method: Some(method),
@@ -42,193 +48,242 @@ fn auth<'a>(reason: ReasonCode, method: &'a str, data: &'a [u8]) -> Packet<'a> {
     })
 }
 
-/// Sends a CONNECT with the client's first step.
-fn begin(broker: &TestBroker, scram: &ScramClient<'_>, size: Option<u32>) -> (Client, Received) {
-    let mut client = ask(broker, scram, size);
+/// Sends a CONNECT with the client-first message. Returns the client and the broker's response.
+fn start_exchange(
+    broker: &TestBroker,
+    scram: &ScramClient<'_>,
+    max_packet_size: Option<u32>,
+) -> (Client, ReceivedPacket) {
+    let mut client = send_connect(broker, scram, max_packet_size);
     let received = client.receive();
     (client, received)
 }
 
-fn ask(broker: &TestBroker, scram: &ScramClient<'_>, size: Option<u32>) -> Client {
-    let mut client = broker.socket(Version::V5);
+fn send_connect(
+    broker: &TestBroker,
+    scram: &ScramClient<'_>,
+    max_packet_size: Option<u32>,
+) -> Client {
+    let mut client = broker.open_socket(Version::V5);
     client.send(&Packet::Connect(Connect {
         auth_method: Some(METHOD),
-        auth_data: Some(&scram.first()),
-        maximum_packet_size: size.and_then(NonZeroU32::new),
+        auth_data: Some(&scram.client_first()),
+        maximum_packet_size: max_packet_size.and_then(NonZeroU32::new),
         ..Connect::new(Version::V5, "client")
     }));
     client
 }
 
-/// The size of the challenge that it gets, without what could be left out.
-fn least(broker: &TestBroker, scram: &ScramClient<'_>) -> u32 {
-    let (_client, asked) = begin(broker, scram, Some(10_000));
-    // The code, the length of the properties, the method and the data.
-    let body = 1 + 1 + 3 + METHOD.len() + 3 + challenge(&asked).len();
-    (2 + body + usize::from(body > 127)) as u32
+/// Returns the size of the broker's AUTH challenge without optional properties.
+fn min_challenge_size(broker: &TestBroker, scram: &ScramClient<'_>) -> u32 {
+    let (_client, server_first) = start_exchange(broker, scram, Some(10_000));
+    // Reason code, property length, then method and data with 3 bytes of overhead each.
+    let body_len = 1 + 1 + 3 + METHOD.len() + 3 + challenge_data(&server_first).len();
+    (2 + body_len + usize::from(body_len > 127)) as u32
 }
 
-fn challenge(received: &Received) -> Vec<u8> {
+fn challenge_data(received: &ReceivedPacket) -> Vec<u8> {
     match received.packet() {
         Packet::Auth(auth) => auth.data.unwrap().to_vec(),
-        other => panic!("{other:?} instead of an AUTH"),
+        other => panic!("expected an AUTH, got {other:?}"),
     }
 }
 
-fn let_in(broker: &TestBroker) -> Client {
-    let mut scram = alice();
-    let (mut client, asked) = begin(broker, &scram, None);
-    let last = scram.last(&challenge(&asked));
-    client.send(&auth(ReasonCode::ContinueAuthentication, METHOD, &last));
+fn connect_authenticated(broker: &TestBroker) -> Client {
+    let mut scram = alice_scram_client();
+    let (mut client, server_first) = start_exchange(broker, &scram, None);
+    let client_final = scram.client_final(&challenge_data(&server_first));
+    client.send(&auth_packet(
+        ReasonCode::ContinueAuthentication,
+        METHOD,
+        &client_final,
+    ));
     let received = client.receive();
-    assert_eq!((received.first, received.body[1]), (0x20, 0));
+    assert_eq!((received.first_byte, received.body[1]), (0x20, 0));
     client
 }
 
-fn an_unknown_method_is_refused() {
-    let (broker, _users) = guarded("unknown");
-    let open = TestBroker::start();
-    for broker in [&broker, &open] {
+fn unknown_auth_method_is_refused() {
+    let (broker, _users) = start_broker_with_auth("unknown");
+    let broker_without_auth = TestBroker::start();
+    for broker in [&broker, &broker_without_auth] {
         for method in ["PLAIN", "scram-sha-256", ""] {
-            let mut client = broker.socket(Version::V5);
+            let mut client = broker.open_socket(Version::V5);
             client.send(&Packet::Connect(Connect {
                 auth_method: Some(method),
                 auth_data: Some(b"data"),
                 ..Connect::new(Version::V5, "client")
             }));
-            assert_eq!(client.expect_refused(), Some(0x8c), "{method}");
+            assert_eq!(client.expect_any_refusal(), Some(0x8c), "{method}");
         }
     }
 }
 
-fn a_step_of_the_broker_says_that_it_goes_on() {
-    let (broker, _users) = guarded("goes-on");
-    let (_client, asked) = begin(&broker, &alice(), None);
-    assert_eq!((asked.first, asked.body[0]), (0xf0, 0x18));
+fn broker_challenge_uses_continue_code() {
+    let (broker, _users) = start_broker_with_auth("continue");
+    let (_client, server_first) = start_exchange(&broker, &alice_scram_client(), None);
+    // AUTH with the reason code Continue authentication.
+    assert_eq!(
+        (server_first.first_byte, server_first.body[0]),
+        (0xf0, 0x18)
+    );
 }
 
-fn a_step_of_the_client_says_that_it_goes_on() {
-    let (broker, _users) = guarded("client-goes-on");
+fn client_response_must_use_continue_code() {
+    let (broker, _users) = start_broker_with_auth("client-continue");
     for reason in [ReasonCode::Success, ReasonCode::ReAuthenticate] {
-        let mut scram = alice();
-        let (mut client, asked) = begin(&broker, &scram, None);
-        let last = scram.last(&challenge(&asked));
-        client.send(&auth(reason, METHOD, &last));
-        client.expect_refused();
+        let mut scram = alice_scram_client();
+        let (mut client, server_first) = start_exchange(&broker, &scram, None);
+        let client_final = scram.client_final(&challenge_data(&server_first));
+        client.send(&auth_packet(reason, METHOD, &client_final));
+        client.expect_any_refusal();
     }
-    // Nor anything else than a step.
-    let (mut client, _) = begin(&broker, &alice(), None);
+    // Any packet other than AUTH is refused during the exchange.
+    let (mut client, _) = start_exchange(&broker, &alice_scram_client(), None);
     client.send(&Packet::PingReq);
-    client.expect_refused();
-    let_in(&broker).leave();
+    client.expect_any_refusal();
+    connect_authenticated(&broker).disconnect();
 }
 
-fn a_wrong_proof_is_refused_at_any_step() {
-    let (broker, _users) = guarded("wrong");
-    let mut client = broker.socket(Version::V5);
+fn bad_auth_data_is_refused_at_any_step() {
+    let (broker, _users) = start_broker_with_auth("wrong");
+    let mut client = broker.open_socket(Version::V5);
     client.send(&Packet::Connect(Connect {
         auth_method: Some(METHOD),
         auth_data: Some(b"no first step"),
         ..Connect::new(Version::V5, "client")
     }));
-    assert!(client.expect_refused().unwrap() >= 0x80);
+    assert!(client.expect_any_refusal().unwrap() >= 0x80);
     let mut scram = ScramClient::new("alice", "Pencil", NONCE);
-    let (mut client, asked) = begin(&broker, &scram, None);
-    let last = scram.last(&challenge(&asked));
-    client.send(&auth(ReasonCode::ContinueAuthentication, METHOD, &last));
-    assert!(client.expect_refused().unwrap() >= 0x80);
+    let (mut client, server_first) = start_exchange(&broker, &scram, None);
+    let client_final = scram.client_final(&challenge_data(&server_first));
+    client.send(&auth_packet(
+        ReasonCode::ContinueAuthentication,
+        METHOD,
+        &client_final,
+    ));
+    assert!(client.expect_any_refusal().unwrap() >= 0x80);
 }
 
-fn every_step_names_the_method() {
-    let (broker, _users) = guarded("names");
-    let mut scram = alice();
-    let (mut client, asked) = begin(&broker, &scram, None);
-    let Packet::Auth(step) = asked.packet() else {
-        panic!("{asked:?} instead of an AUTH");
+fn every_auth_step_names_the_method() {
+    let (broker, _users) = start_broker_with_auth("names");
+    let mut scram = alice_scram_client();
+    let (mut client, server_first) = start_exchange(&broker, &scram, None);
+    let Packet::Auth(step) = server_first.packet() else {
+        panic!("expected an AUTH, got {server_first:?}");
     };
     assert_eq!(step.method, Some(METHOD));
-    let last = scram.last(&challenge(&asked));
-    client.send(&auth(ReasonCode::ContinueAuthentication, METHOD, &last));
+    let client_final = scram.client_final(&challenge_data(&server_first));
+    client.send(&auth_packet(
+        ReasonCode::ContinueAuthentication,
+        METHOD,
+        &client_final,
+    ));
     let received = client.receive();
     let Packet::ConnAck(connack) = received.packet() else {
-        panic!("{received:?} instead of a CONNACK");
+        panic!("expected a CONNACK, got {received:?}");
     };
     assert_eq!(connack.reason, ReasonCode::Success);
-    assert_eq!(connack.offer.auth_method, Some(METHOD));
-    // A renewal as well, to its end.
-    let mut scram = alice();
-    client.send(&auth(ReasonCode::ReAuthenticate, METHOD, &scram.first()));
-    let asked = client.receive();
-    let last = scram.last(&challenge(&asked));
-    client.send(&auth(ReasonCode::ContinueAuthentication, METHOD, &last));
-    for (received, code) in [(asked, 0x18), (client.receive(), 0x00)] {
+    assert_eq!(connack.capabilities.auth_method, Some(METHOD));
+    // Every step of re-authentication names the method too.
+    let mut scram = alice_scram_client();
+    client.send(&auth_packet(
+        ReasonCode::ReAuthenticate,
+        METHOD,
+        &scram.client_first(),
+    ));
+    let server_first = client.receive();
+    let client_final = scram.client_final(&challenge_data(&server_first));
+    client.send(&auth_packet(
+        ReasonCode::ContinueAuthentication,
+        METHOD,
+        &client_final,
+    ));
+    for (received, code) in [(server_first, 0x18), (client.receive(), 0x00)] {
         let Packet::Auth(step) = received.packet() else {
-            panic!("{received:?} instead of an AUTH");
+            panic!("expected an AUTH, got {received:?}");
         };
         assert_eq!((step.reason.byte(), step.method), (code, Some(METHOD)));
     }
-    client.expect_silence();
-    // A client that changes the method on its way is refused.
-    let mut scram = alice();
-    let (mut client, asked) = begin(&broker, &scram, None);
-    let last = scram.last(&challenge(&asked));
-    client.send(&auth(
+    client.expect_nothing_pending();
+    // A client that changes the method during an exchange is refused.
+    let mut scram = alice_scram_client();
+    let (mut client, server_first) = start_exchange(&broker, &scram, None);
+    let client_final = scram.client_final(&challenge_data(&server_first));
+    client.send(&auth_packet(
         ReasonCode::ContinueAuthentication,
         "SCRAM-SHA-1",
-        &last,
+        &client_final,
     ));
-    client.expect_refused();
-    let mut client = let_in(&broker);
-    client.send(&auth(
+    client.expect_any_refusal();
+    let mut client = connect_authenticated(&broker);
+    client.send(&auth_packet(
         ReasonCode::ReAuthenticate,
         "SCRAM-SHA-1",
         b"n,,n=alice,r=x",
     ));
-    client.expect_end(ReasonCode::ProtocolError);
+    client.expect_disconnect(ReasonCode::ProtocolError);
 }
 
-fn a_failed_renewal_ends_the_connection() {
-    let (broker, _users) = guarded("renewal");
-    let mut client = let_in(&broker);
+fn failed_reauthentication_closes_connection() {
+    let (broker, _users) = start_broker_with_auth("reauth");
+    let mut client = connect_authenticated(&broker);
     let mut scram = ScramClient::new("alice", "Pencil", NONCE);
-    client.send(&auth(ReasonCode::ReAuthenticate, METHOD, &scram.first()));
-    let asked = client.receive();
-    let last = scram.last(&challenge(&asked));
-    client.send(&auth(ReasonCode::ContinueAuthentication, METHOD, &last));
+    client.send(&auth_packet(
+        ReasonCode::ReAuthenticate,
+        METHOD,
+        &scram.client_first(),
+    ));
+    let server_first = client.receive();
+    let client_final = scram.client_final(&challenge_data(&server_first));
+    client.send(&auth_packet(
+        ReasonCode::ContinueAuthentication,
+        METHOD,
+        &client_final,
+    ));
     let received = client.receive();
     let Packet::Disconnect(disconnect) = received.packet() else {
-        panic!("{received:?} instead of a DISCONNECT");
+        panic!("expected a DISCONNECT, got {received:?}");
     };
     assert!(disconnect.reason.is_error());
     client.expect_closed();
 }
 
-fn an_auth_leaves_out_what_makes_it_too_large() {
-    let (broker, _users) = guarded("large");
-    let least = least(&broker, &alice());
-    let (_client, narrow) = begin(&broker, &alice(), Some(least));
-    assert!(narrow.body.len() as u32 + 2 <= least);
-    challenge(&narrow);
+fn auth_omits_properties_to_fit() {
+    let (broker, _users) = start_broker_with_auth("large");
+    let min_size = min_challenge_size(&broker, &alice_scram_client());
+    let (_client, server_first) = start_exchange(&broker, &alice_scram_client(), Some(min_size));
+    assert!(server_first.body.len() as u32 + 2 <= min_size);
+    challenge_data(&server_first);
 }
 
-fn who_takes_no_challenge_is_refused() {
-    let (broker, _users) = guarded("narrow");
-    let least = least(&broker, &alice());
-    let mut client = ask(&broker, &alice(), Some(least - 1));
-    assert_eq!(client.expect_refused(), Some(0x83));
+fn oversized_challenge_refuses_connect() {
+    let (broker, _users) = start_broker_with_auth("size-limit");
+    let min_size = min_challenge_size(&broker, &alice_scram_client());
+    let mut client = send_connect(&broker, &alice_scram_client(), Some(min_size - 1));
+    assert_eq!(client.expect_any_refusal(), Some(0x83));
 }
 
-/// It got a shorter one when it came.
-fn who_takes_no_challenge_of_a_renewal_is_sent_away() {
-    let (broker, _users) = guarded("narrow-renewal");
-    let mut scram = alice();
-    let least = least(&broker, &scram);
-    let (mut client, asked) = begin(&broker, &scram, Some(least));
-    let last = scram.last(&challenge(&asked));
-    client.send(&auth(ReasonCode::ContinueAuthentication, METHOD, &last));
-    assert_eq!(client.receive().first, 0x20);
-    let longer = format!("{NONCE}{NONCE}");
-    let scram = ScramClient::new("alice", "pencil", &longer);
-    client.send(&auth(ReasonCode::ReAuthenticate, METHOD, &scram.first()));
-    client.expect_end(ReasonCode::PacketTooLarge);
+/// The first challenge fits the client's Maximum Packet Size. Re-authenticating with a longer nonce
+/// produces one that does not.
+fn oversized_reauth_challenge_closes_connection() {
+    let (broker, _users) = start_broker_with_auth("reauth-size-limit");
+    let mut scram = alice_scram_client();
+    let min_size = min_challenge_size(&broker, &scram);
+    let (mut client, server_first) = start_exchange(&broker, &scram, Some(min_size));
+    let client_final = scram.client_final(&challenge_data(&server_first));
+    client.send(&auth_packet(
+        ReasonCode::ContinueAuthentication,
+        METHOD,
+        &client_final,
+    ));
+    assert_eq!(client.receive().first_byte, 0x20);
+    let longer_nonce = format!("{NONCE}{NONCE}");
+    let scram = ScramClient::new("alice", "pencil", &longer_nonce);
+    client.send(&auth_packet(
+        ReasonCode::ReAuthenticate,
+        METHOD,
+        &scram.client_first(),
+    ));
+    client.expect_disconnect(ReasonCode::PacketTooLarge);
 }

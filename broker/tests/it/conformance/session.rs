@@ -1,4 +1,7 @@
-//! How long a session lasts, and what it remembers.
+//! Conformance tests for session state and the Session Expiry Interval.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -9,63 +12,64 @@ use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::lasting;
+use super::connect::persistent_connect;
 use crate::support::{Client, SHORT_TIMEOUT, SHORT_TIMEOUT_S, TestBroker, VERSIONS, message};
 
 conformance! {
-    a_session_with_an_expiry_outlives_its_connection: v5 ["3.1.2-23"], v3 ["4.1.0-1", "3.1.2-4"];
-    a_session_ends_when_its_expiry_has_passed: v5 ["4.1.0-2"];
-    a_session_without_an_expiry_ends_with_its_connection: v5 ["4.1.0-2", "3.1.2-23"];
-    a_session_does_not_expire_while_it_is_connected: v5 ["4.1.0-1"], v3 ["4.1.0-1", "4.1.0-2"];
-    a_goodbye_can_change_the_expiry: v5 ["3.1.2-23", "4.1.0-2"];
-    a_connection_can_change_the_expiry: v5 ["3.1.2-23", "4.1.0-2"];
-    an_expiry_of_nothing_cannot_be_raised: v5 ["3.1.2-23"];
-    a_session_lasts_as_long_as_its_connection: v5 ["4.1.0-1"], v3 ["4.1.0-2"];
+    session_with_expiry_outlives_connection: v5 ["3.1.2-23"], v3 ["4.1.0-1", "3.1.2-4"];
+    session_ends_after_expiry_interval: v5 ["4.1.0-2"];
+    session_without_expiry_ends_with_connection: v5 ["4.1.0-2", "3.1.2-23"];
+    session_does_not_expire_while_connected: v5 ["4.1.0-1"], v3 ["4.1.0-1", "4.1.0-2"];
+    disconnect_can_change_expiry: v5 ["3.1.2-23", "4.1.0-2"];
+    reconnect_can_change_expiry: v5 ["3.1.2-23", "4.1.0-2"];
+    disconnect_cannot_raise_zero_expiry: v5 ["3.1.2-23"];
+    session_state_is_kept_while_connected: v5 ["4.1.0-1"], v3 ["4.1.0-2"];
 }
 
-fn expiring(id: &str, session_expiry_s: u32) -> Connect<'_> {
-    let mut connect = lasting(Version::V5, id, false);
+fn connect_with_expiry(id: &str, session_expiry_s: u32) -> Connect<'_> {
+    let mut connect = persistent_connect(Version::V5, id, false);
     connect.session_expiry_s = Some(session_expiry_s);
     connect
 }
 
-/// Lets the client in, and says whether its session was there.
+/// Connects and returns the Session Present flag of the CONNACK.
 fn is_resumed(broker: &TestBroker, connect: &Connect<'_>) -> bool {
-    broker.socket(connect.version).connect(connect).body[0] == 1
+    broker.open_socket(connect.version).connect(connect).body[0] == 1
 }
 
-fn a_session_with_an_expiry_outlives_its_connection() {
+fn session_with_expiry_outlives_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = lasting(version, "sleeper", false);
-        let mut sleeper = broker.connect(&connect);
-        sleeper.subscribe_to("t", QoS::ExactlyOnce);
-        sleeper.leave();
+        let connect = persistent_connect(version, "subscriber", false);
+        let mut subscriber = broker.connect(&connect);
+        subscriber.subscribe_to("t", QoS::ExactlyOnce);
+        subscriber.disconnect();
         let mut publisher = broker.client(version, "publisher");
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             publisher.publish(&message("t", qos, &[qos as u8]));
         }
-        // Whether it goes with a goodbye or without, and again and again.
+        // The session survives repeated reconnects, with or without a DISCONNECT.
         for _ in 0..2 {
-            broker.connect(&connect).vanish();
-            broker.connect(&connect).leave();
+            broker.connect(&connect).close_without_disconnect();
+            broker.connect(&connect).disconnect();
         }
-        let mut sleeper = broker.connect(&connect);
+        let mut subscriber = broker.connect(&connect);
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            let received = sleeper.take_message("t", &[qos as u8]);
-            assert_eq!(received.publish().qos, qos);
+            let received = subscriber.expect_and_ack("t", &[qos as u8]);
+            assert_eq!(received.as_publish().qos, qos);
         }
         publisher.publish(&message("t", QoS::AtLeastOnce, b"subscribed"));
-        sleeper.take_message("t", b"subscribed");
-        sleeper.expect_silence();
-        broker.client(version, "sleeper").leave();
+        subscriber.expect_and_ack("t", b"subscribed");
+        subscriber.expect_nothing_pending();
+        broker.client(version, "subscriber").disconnect();
     }
 }
 
-/// A will that is due in a minute, or when the session ends, shows when that is.
-fn with_far_will(mut connect: Connect<'_>) -> Connect<'_> {
+/// Adds a will with a 60-second delay. The will is published early if the session ends, which lets
+/// a test observe that moment.
+fn with_delayed_will(mut connect: Connect<'_>) -> Connect<'_> {
     connect.will = Some(LastWill {
-        topic: "over",
+        topic: "session-ended",
         payload: b"x",
         qos: QoS::AtMostOnce,
         retain: false,
@@ -75,85 +79,85 @@ fn with_far_will(mut connect: Connect<'_>) -> Connect<'_> {
     connect
 }
 
-fn watch_ends(broker: &TestBroker) -> Client {
+fn watch_session_ends(broker: &TestBroker) -> Client {
     let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("over", QoS::AtMostOnce);
+    watcher.subscribe_to("session-ended", QoS::AtMostOnce);
     watcher
 }
 
 fn expect_session_expiry(watcher: &mut Client, since: Instant) {
-    watcher.expect_message("over", b"x");
-    let lasted = since.elapsed();
+    watcher.expect_message("session-ended", b"x");
+    let elapsed = since.elapsed();
     assert!(
-        lasted >= SHORT_TIMEOUT - Duration::from_millis(10),
-        "after {lasted:?}"
+        elapsed >= SHORT_TIMEOUT - Duration::from_millis(10),
+        "session expired too early, after {elapsed:?}"
     );
 }
 
-fn a_session_ends_when_its_expiry_has_passed() {
+fn session_ends_after_expiry_interval() {
     let broker = TestBroker::start();
-    let mut watcher = watch_ends(&broker);
-    let connect = with_far_will(expiring("brief", SHORT_TIMEOUT_S));
+    let mut watcher = watch_session_ends(&broker);
+    let connect = with_delayed_will(connect_with_expiry("brief", SHORT_TIMEOUT_S));
     let mut client = broker.connect(&connect);
     client.subscribe_to("t", QoS::AtLeastOnce);
-    client.vanish();
-    let mut client = broker.socket(Version::V5);
+    client.close_without_disconnect();
+    let mut client = broker.open_socket(Version::V5);
     assert_eq!(client.connect(&connect).body[0], 1);
     let since = Instant::now();
-    client.vanish();
+    client.close_without_disconnect();
     expect_session_expiry(&mut watcher, since);
-    let mut client = broker.socket(Version::V5);
+    let mut client = broker.open_socket(Version::V5);
     assert_eq!(client.connect(&connect).body[0], 0);
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-    client.expect_silence();
+    client.expect_nothing_pending();
 }
 
-fn a_session_without_an_expiry_ends_with_its_connection() {
+fn session_without_expiry_ends_with_connection() {
     let broker = TestBroker::start();
     for expiry in [None, Some(0)] {
-        let mut connect = expiring("brief", 0);
+        let mut connect = connect_with_expiry("brief", 0);
         connect.session_expiry_s = expiry;
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::AtLeastOnce);
-        client.vanish();
+        client.close_without_disconnect();
         let mut publisher = broker.client(Version::V5, "publisher");
         publisher.publish(&message("t", QoS::AtLeastOnce, b"missed"));
-        let mut client = broker.socket(Version::V5);
+        let mut client = broker.open_socket(Version::V5);
         assert_eq!(client.connect(&connect).body[0], 0);
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"nobody wants it"));
-        client.expect_silence();
-        client.vanish();
+        publisher.publish(&message("t", QoS::AtLeastOnce, b"no subscriber"));
+        client.expect_nothing_pending();
+        client.close_without_disconnect();
     }
 }
 
-fn a_session_does_not_expire_while_it_is_connected() {
-    let broker = TestBroker::with(Limits {
+fn session_does_not_expire_while_connected() {
+    let broker = TestBroker::with_limits(Limits {
         session_expiry_v3_s: SHORT_TIMEOUT_S,
         ..Limits::default()
     });
     let mut clients = VERSIONS.map(|version| {
         let id = version.to_string();
-        let mut connect = lasting(version, &id, false);
-        connect.session_expiry_s = version.is_5().then_some(SHORT_TIMEOUT_S);
+        let mut connect = persistent_connect(version, &id, false);
+        connect.session_expiry_s = version.is_v5().then_some(SHORT_TIMEOUT_S);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::AtLeastOnce);
-        // Back before it expires: what began to count does not go on.
-        client.vanish();
+        // Reconnecting before the session expires must cancel the expiry timer.
+        client.close_without_disconnect();
         broker.connect(&connect)
     });
     sleep(SHORT_TIMEOUT + Duration::from_millis(500));
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
     for client in &mut clients {
-        client.take_message("t", b"x");
+        client.expect_and_ack("t", b"x");
     }
 }
 
-fn a_goodbye_can_change_the_expiry() {
+fn disconnect_can_change_expiry() {
     let broker = TestBroker::start();
-    let mut watcher = watch_ends(&broker);
-    let goodbye = |connect: &Connect<'_>, session_expiry_s| {
+    let mut watcher = watch_session_ends(&broker);
+    let disconnect_with_expiry = |connect: &Connect<'_>, session_expiry_s| {
         let mut client = broker.connect(connect);
         let disconnect = Disconnect::new(ReasonCode::DisconnectWithWill);
         client.send(&Packet::Disconnect(Disconnect {
@@ -162,43 +166,50 @@ fn a_goodbye_can_change_the_expiry() {
         }));
         client.expect_closed();
     };
-    let connect = expiring("client", 60);
-    goodbye(&connect, 0);
+    let connect = connect_with_expiry("client", 60);
+    disconnect_with_expiry(&connect, 0);
     assert!(!is_resumed(&broker, &connect));
-    goodbye(&connect, 300);
+    disconnect_with_expiry(&connect, 300);
     assert!(is_resumed(&broker, &connect));
     let since = Instant::now();
-    goodbye(&with_far_will(expiring("client", 60)), SHORT_TIMEOUT_S);
+    disconnect_with_expiry(
+        &with_delayed_will(connect_with_expiry("client", 60)),
+        SHORT_TIMEOUT_S,
+    );
     expect_session_expiry(&mut watcher, since);
     assert!(!is_resumed(&broker, &connect));
 }
 
-fn a_connection_can_change_the_expiry() {
+fn reconnect_can_change_expiry() {
     let broker = TestBroker::start();
-    broker.connect(&expiring("client", 60)).vanish();
-    let mut client = broker.socket(Version::V5);
-    assert_eq!(client.connect(&expiring("client", 0)).body[0], 1);
-    client.vanish();
-    assert!(!is_resumed(&broker, &expiring("client", 60)));
-    // Never is one as well.
-    broker.connect(&expiring("client", u32::MAX)).vanish();
-    assert!(is_resumed(&broker, &expiring("client", 60)));
+    broker
+        .connect(&connect_with_expiry("client", 60))
+        .close_without_disconnect();
+    let mut client = broker.open_socket(Version::V5);
+    assert_eq!(client.connect(&connect_with_expiry("client", 0)).body[0], 1);
+    client.close_without_disconnect();
+    assert!(!is_resumed(&broker, &connect_with_expiry("client", 60)));
+    // `u32::MAX` means that the session never expires.
+    broker
+        .connect(&connect_with_expiry("client", u32::MAX))
+        .close_without_disconnect();
+    assert!(is_resumed(&broker, &connect_with_expiry("client", 60)));
 }
 
-fn an_expiry_of_nothing_cannot_be_raised() {
+fn disconnect_cannot_raise_zero_expiry() {
     let broker = TestBroker::start();
-    let connect = expiring("client", 0);
+    let connect = connect_with_expiry("client", 0);
     let mut client = broker.connect(&connect);
     client.send(&Packet::Disconnect(Disconnect {
         session_expiry_s: Some(60),
         ..Disconnect::new(ReasonCode::Success)
     }));
-    client.expect_end(ReasonCode::ProtocolError);
+    client.expect_disconnect(ReasonCode::ProtocolError);
     assert!(!is_resumed(&broker, &connect));
 }
 
-/// Even a session that will not outlive its connection is there while that lasts.
-fn a_session_lasts_as_long_as_its_connection() {
+/// Even a non-persistent session keeps its state while the client is connected.
+fn session_state_is_kept_while_connected() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
@@ -208,8 +219,8 @@ fn a_session_lasts_as_long_as_its_connection() {
             publisher.publish(&message("t", QoS::ExactlyOnce, &[number]));
         }
         for number in 0..100 {
-            client.take_message("t", &[number]);
+            client.expect_and_ack("t", &[number]);
         }
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
 }

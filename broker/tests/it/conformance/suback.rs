@@ -1,102 +1,120 @@
-//! SUBACK and UNSUBACK: a code for each filter, and nothing else.
+//! Conformance tests for SUBACK and UNSUBACK reason codes: one valid code per topic filter, in
+//! request order.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
+//! or fail commits to the cluster state.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{subscribe, unsubscribe};
+use super::raw_packets::{subscribe, unsubscribe};
 use crate::support::{TestBroker, VERSIONS};
 
 conformance! {
-    codes_are_in_the_order_of_the_filters: v5 ["3.9.3-1", "3.8.4-6"], v3 ["3.9.3-1"];
-    codes_are_those_of_the_standard: v5 ["3.9.3-2", "3.8.4-7"], v3 ["3.9.3-2"];
-    codes_of_an_unsuback_are_in_the_order_of_the_filters: v5 ["3.11.3-1"];
-    codes_of_an_unsuback_are_those_of_the_standard: v5 ["3.11.3-2"];
-    an_unsuback_of_version_3_has_none: v3 ["3.10.4-4"];
+    suback_codes_follow_filter_order: v5 ["3.9.3-1", "3.8.4-6"], v3 ["3.9.3-1"];
+    suback_uses_only_valid_codes: v5 ["3.9.3-2", "3.8.4-7"], v3 ["3.9.3-2"];
+    unsuback_codes_follow_filter_order: v5 ["3.11.3-1"];
+    unsuback_uses_only_valid_codes: v5 ["3.11.3-2"];
+    v3_unsuback_has_no_codes: v3 ["3.10.4-4"];
 }
 
-/// Filters, and for each the QoS that is asked for.
-fn asked(count: usize) -> Vec<(String, u8)> {
-    let qos = |at: usize| (at * at % 3) as u8;
+/// Returns `count` distinct filters, each with a requested QoS, in an irregular QoS pattern.
+fn filter_requests(count: usize) -> Vec<(String, u8)> {
+    let base_qos = |index: usize| (index * index % 3) as u8;
     (0..count)
-        .map(|at| (format!("filter/{at}"), (qos(at) + (at as u8 / 5)) % 3))
+        .map(|index| {
+            (
+                format!("filter/{index}"),
+                (base_qos(index) + (index as u8 / 5)) % 3,
+            )
+        })
         .collect()
 }
 
-fn codes_are_in_the_order_of_the_filters() {
+fn suback_codes_follow_filter_order() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
-        let asked = asked(50);
-        let filters: Vec<_> = asked
+        let requests = filter_requests(50);
+        let filters: Vec<_> = requests
             .iter()
             .map(|(filter, qos)| (filter.as_bytes(), *qos))
             .collect();
-        let codes: Vec<u8> = asked.iter().map(|(_, qos)| *qos).collect();
-        // When all are new, and when none is.
+        let codes: Vec<u8> = requests.iter().map(|(_, qos)| *qos).collect();
+        // The filters are new in the first pass and already subscribed in the second.
         for _ in 0..2 {
             client.send_bytes(&subscribe(version, 1, &[], &filters));
             let suback = client.receive();
-            let head = if version.is_5() { 3 } else { 2 };
-            assert_eq!(suback.body[head..], codes);
+            let header_len = if version.is_v5() { 3 } else { 2 };
+            assert_eq!(suback.body[header_len..], codes);
         }
     }
 }
 
-/// Also when some of them are decided by the cluster and it does not decide.
-fn codes_are_those_of_the_standard() {
+/// While the cluster is unreachable, new filters fail with 0x80 and existing ones are granted.
+fn suback_uses_only_valid_codes() {
     let broker = TestBroker::start();
     for version in [Version::V3_1_1, Version::V5] {
         let mut client = broker.client(version, "client");
         client.subscribe_to("old", QoS::AtMostOnce);
-        broker.plane.cut_off(true);
+        broker.control_plane.set_unavailable(true);
         let filters: [(&[u8], u8); 4] = [(b"old", 2), (b"new", 1), (b"new/#", 2), (b"old", 1)];
         client.send_bytes(&subscribe(version, 1, &[], &filters));
         let suback = client.receive();
-        let head = if version.is_5() { 3 } else { 2 };
-        assert_eq!(suback.body[head..], [2, 0x80, 0x80, 1]);
+        let header_len = if version.is_v5() { 3 } else { 2 };
+        assert_eq!(suback.body[header_len..], [2, 0x80, 0x80, 1]);
         let filters: [(&[u8], u8); 3] = [(b"twice", 1), (b"old", 2), (b"twice", 2)];
         client.send_bytes(&subscribe(version, 2, &[], &filters));
         let suback = client.receive();
-        assert_eq!(suback.body[head..], [0x80, 2, 0x80]);
-        broker.plane.cut_off(false);
+        assert_eq!(suback.body[header_len..], [0x80, 2, 0x80]);
+        broker.control_plane.set_unavailable(false);
     }
 }
 
-fn codes_of_an_unsuback_are_in_the_order_of_the_filters() {
+fn unsuback_codes_follow_filter_order() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
-    let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     client.subscribe(&[("a", options), ("b/#", options), ("$share/g/c", options)]);
     let filters = ["x", "a", "b", "b/#", "a", "c", "$share/g/c", "$share/h/c"];
     let filters = filters.map(str::as_bytes);
     client.send_bytes(&unsubscribe(Version::V5, 7, &filters));
     let unsuback = client.receive();
-    let (no, yes) = (0x11, 0);
-    let expected = [0, 7, 0, no, yes, no, yes, no, no, yes, no];
-    assert_eq!((unsuback.first, &unsuback.body[..]), (0xb0, &expected[..]));
+    let (not_found, success) = (0x11, 0);
+    let expected = [
+        0, 7, 0, not_found, success, not_found, success, not_found, not_found, success, not_found,
+    ];
+    assert_eq!(
+        (unsuback.first_byte, &unsuback.body[..]),
+        (0xb0, &expected[..])
+    );
 }
 
-fn codes_of_an_unsuback_are_those_of_the_standard() {
+fn unsuback_uses_only_valid_codes() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
     client.subscribe_to("t", QoS::AtMostOnce);
-    // What was given up is given up, whatever the cluster thinks.
-    broker.plane.cut_off(true);
+    // Unsubscribing succeeds even while the cluster is unreachable.
+    broker.control_plane.set_unavailable(true);
     let codes = client.unsubscribe(&["t", "t"]);
     let expected = [ReasonCode::Success, ReasonCode::NoSubscriptionExisted];
     assert_eq!(codes, expected);
-    broker.plane.cut_off(false);
+    broker.control_plane.set_unavailable(false);
 }
 
-fn an_unsuback_of_version_3_has_none() {
+fn v3_unsuback_has_no_codes() {
     let broker = TestBroker::start();
     for version in [Version::V3_1, Version::V3_1_1] {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::AtMostOnce);
         client.send_bytes(&unsubscribe(version, 0x0708, &[b"x", b"t", b"y"]));
         let unsuback = client.receive();
-        assert_eq!((unsuback.first, &unsuback.body[..]), (0xb0, &[7, 8][..]));
+        assert_eq!(
+            (unsuback.first_byte, &unsuback.body[..]),
+            (0xb0, &[7, 8][..])
+        );
     }
 }

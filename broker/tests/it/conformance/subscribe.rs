@@ -1,4 +1,9 @@
-//! SUBSCRIBE: its form, and what a subscription is worth.
+//! Conformance tests for SUBSCRIBE: validation, subscription options, replacing a subscription and
+//! the granted QoS.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
+//! or fail commits to the cluster state.
 
 use std::thread;
 
@@ -8,92 +13,92 @@ use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{join, subscribe};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{join, subscribe};
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {
-    a_subscribe_without_a_filter_ends_the_connection:
+    subscribe_without_filter_closes_connection:
         v5 ["3.8.3-2"], v3 ["3.8.3-3", "4.8.0-1"];
-    reserved_bits_of_the_options_end_the_connection: v5 ["3.8.3-5", "4.13.1-1"];
-    a_client_can_leave_out_its_own_messages: v5 ["3.8.3-3"];
-    no_local_on_a_shared_subscription_ends_the_connection: v5 ["3.8.3-4"];
-    every_subscribe_is_answered: v5 ["3.8.4-1"], v3 ["3.8.4-1"];
-    the_same_filter_replaces_the_subscription: v5 ["3.8.4-3"];
-    no_message_is_lost_while_a_subscription_is_replaced: v5 ["3.8.4-4"];
-    many_filters_are_like_many_subscribes: v5 ["3.8.4-5", "3.8.4-6"], v3 ["3.8.4-4"];
-    what_is_granted_is_what_is_delivered: v5 ["3.8.4-7", "3.8.4-8"];
-    nothing_is_granted_before_it_is_decided: v5 ["3.8.4-1", "3.8.4-7"], v3 ["3.8.4-1"];
-    what_is_granted_stays: v5 ["3.8.4-7"], v3 ["3.8.4-4"];
-    what_is_not_granted_is_said: v5 ["3.8.4-7"];
-    filters_with_wildcards_can_be_refused: v3 ["3.8.3-2"];
-    a_wanted_qos_of_3_ends_the_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
+    reserved_option_bits_close_connection: v5 ["3.8.3-5", "4.13.1-1"];
+    no_local_suppresses_own_messages: v5 ["3.8.3-3"];
+    no_local_on_shared_subscription_closes_connection: v5 ["3.8.3-4"];
+    every_subscribe_gets_suback: v5 ["3.8.4-1"], v3 ["3.8.4-1"];
+    same_filter_replaces_subscription: v5 ["3.8.4-3"];
+    replacing_subscription_loses_no_messages: v5 ["3.8.4-4"];
+    multiple_filters_act_as_separate_subscribes: v5 ["3.8.4-5", "3.8.4-6"], v3 ["3.8.4-4"];
+    delivery_qos_is_capped_by_granted_qos: v5 ["3.8.4-7", "3.8.4-8"];
+    suback_waits_for_commit: v5 ["3.8.4-1", "3.8.4-7"], v3 ["3.8.4-1"];
+    granted_subscription_survives_earlier_failure: v5 ["3.8.4-7"], v3 ["3.8.4-4"];
+    failed_subscription_is_reported_in_suback: v5 ["3.8.4-7"];
+    unsupported_filters_are_refused: v3 ["3.8.3-2"];
+    requested_qos_3_closes_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
 }
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-fn a_subscribe_without_a_filter_ends_the_connection() {
+fn subscribe_without_filter_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "hostile");
         client.send_bytes(&subscribe(version, 1, &[], &[]));
-        client.expect_end(ReasonCode::ProtocolError);
-        // A filter without its options is none.
+        client.expect_disconnect(ReasonCode::ProtocolError);
+        // A filter without its options byte is malformed.
         let mut client = broker.client(version, "hostile");
         let mut bytes = subscribe(version, 1, &[], &[(b"t", 0)]);
         bytes.pop();
         bytes[1] -= 1;
         client.send_bytes(&bytes);
-        client.expect_end(ReasonCode::MalformedPacket);
+        client.expect_disconnect(ReasonCode::MalformedPacket);
     }
 }
 
-fn reserved_bits_of_the_options_end_the_connection() {
+fn reserved_option_bits_close_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let lowest = if version.is_5() { 6 } else { 2 };
-        for bit in lowest..8 {
+        let first_reserved_bit = if version.is_v5() { 6 } else { 2 };
+        for bit in first_reserved_bit..8 {
             let mut client = broker.client(version, "hostile");
             let filters: [(&[u8], u8); 2] = [(b"fine", 0), (b"t", 1 << bit)];
             client.send_bytes(&subscribe(version, 1, &[], &filters));
-            client.expect_end(ReasonCode::MalformedPacket);
+            client.expect_disconnect(ReasonCode::MalformedPacket);
         }
     }
-    // All the others are fine together, but for a retain handling of 3.
+    // The defined option bits can be combined, but Retain Handling 3 is a protocol error.
     let mut client = broker.client(Version::V5, "client");
     client.send_bytes(&subscribe(Version::V5, 1, &[], &[(b"t", 0b0010_1110)]));
     assert_eq!(client.receive().body, [0, 1, 0, 2]);
     client.send_bytes(&subscribe(Version::V5, 1, &[], &[(b"t", 0b0011_0000)]));
-    client.expect_end(ReasonCode::ProtocolError);
+    client.expect_disconnect(ReasonCode::ProtocolError);
 }
 
-fn a_client_can_leave_out_its_own_messages() {
+fn no_local_suppresses_own_messages() {
     let broker = TestBroker::start();
-    let mut no_local = SubscriptionOptions::of_qos(QoS::AtLeastOnce);
+    let mut no_local = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
     no_local.no_local = true;
-    let connect = lasting(Version::V5, "client", false);
+    let connect = persistent_connect(Version::V5, "client", false);
     let mut client = broker.connect(&connect);
     client.subscribe(&[("t", no_local), ("both/#", no_local)]);
     let mut other = broker.client(Version::V5, "other");
     for qos in EVERY_QOS {
         client.publish(&message("t", qos, b"own"));
-        client.expect_silence();
-        other.publish(&message("t", qos, b"of another"));
-        client.take_message("t", b"of another");
+        client.expect_nothing_pending();
+        other.publish(&message("t", qos, b"from other"));
+        client.expect_and_ack("t", b"from other");
     }
-    // It is the client that counts, not the connection.
-    client.vanish();
+    // No Local applies to the client ID, so it also holds after a reconnect.
+    client.close_without_disconnect();
     let mut client = broker.connect(&connect);
     client.publish(&message("t", QoS::AtLeastOnce, b"own"));
-    client.expect_silence();
-    // Another subscription without the option still gets them.
+    client.expect_nothing_pending();
+    // An overlapping subscription without No Local still receives the client's own messages.
     client.subscribe_to("both/x", QoS::AtMostOnce);
     client.publish(&message("both/x", QoS::AtMostOnce, b"own"));
     client.expect_message("both/x", b"own");
-    client.expect_silence();
+    client.expect_nothing_pending();
 }
 
-fn no_local_on_a_shared_subscription_ends_the_connection() {
+fn no_local_on_shared_subscription_closes_connection() {
     let broker = TestBroker::start();
     for filters in [
         &[(&b"$share/g/t"[..], 0b100)][..],
@@ -101,258 +106,271 @@ fn no_local_on_a_shared_subscription_ends_the_connection() {
     ] {
         let mut client = broker.client(Version::V5, "hostile");
         client.send_bytes(&subscribe(Version::V5, 1, &[], filters));
-        client.expect_end(ReasonCode::ProtocolError);
+        client.expect_disconnect(ReasonCode::ProtocolError);
     }
 }
 
-fn every_subscribe_is_answered() {
+fn every_subscribe_gets_suback() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
-        let block: &[u8] = if version.is_5() { &[0] } else { &[] };
-        // The first of a filter, once more, and one that another has.
+        let property_bytes: &[u8] = if version.is_v5() { &[0] } else { &[] };
+        // A new filter, the same filter again, and a filter that another client already has.
         for filter in ["a", "a", "b/#"] {
             let bytes = subscribe(version, 9, &[], &[(filter.as_bytes(), 1)]);
             client.send_bytes(&bytes);
             let suback = client.receive();
-            assert_eq!(suback.first, 0x90);
-            assert_eq!(suback.body, join(&[&[0, 9], block, &[1]]));
+            assert_eq!(suback.first_byte, 0x90);
+            assert_eq!(suback.body, join(&[&[0, 9], property_bytes, &[1]]));
             let mut other = broker.client(version, "other");
             other.subscribe_to("b/#", QoS::AtLeastOnce);
         }
     }
 }
 
-fn the_same_filter_replaces_the_subscription() {
+fn same_filter_replaces_subscription() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         let mut publisher = broker.client(version, "publisher");
-        for qos in [2, 0, 1, 2].map(|at| EVERY_QOS[at]) {
+        for qos in [2, 0, 1, 2].map(|index| EVERY_QOS[index]) {
             client.subscribe_to("t/+", qos);
             publisher.publish(&message("t/x", QoS::ExactlyOnce, b"once"));
-            let received = client.take_message("t/x", b"once");
-            assert_eq!(received.publish().qos, qos);
-            client.expect_silence();
+            let received = client.expect_and_ack("t/x", b"once");
+            assert_eq!(received.as_publish().qos, qos);
+            client.expect_nothing_pending();
         }
-        // One subscription is ended at once, however often it was made.
+        // One UNSUBSCRIBE removes the subscription, however often it was replaced.
         client.unsubscribe(&["t/+"]);
         publisher.publish(&message("t/x", QoS::ExactlyOnce, b"none"));
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
-    // The other options and the identifier are replaced as well.
+    // The other options and the Subscription Identifier (property 0x0b) are replaced too.
     let mut client = broker.client(Version::V5, "client");
     client.send_bytes(&subscribe(Version::V5, 1, &[0x0b, 7], &[(b"t", 0b0100)]));
-    assert_eq!(client.receive().first, 0x90);
+    assert_eq!(client.receive().first_byte, 0x90);
     client.publish(&message("t", QoS::AtMostOnce, b"own"));
-    client.expect_silence();
+    client.expect_nothing_pending();
     client.send_bytes(&subscribe(Version::V5, 1, &[], &[(b"t", 0)]));
-    assert_eq!(client.receive().first, 0x90);
+    assert_eq!(client.receive().first_byte, 0x90);
     client.publish(&message("t", QoS::AtMostOnce, b"own"));
     let received = client.expect_message("t", b"own");
-    assert!(received.publish().subscription_ids.is_empty());
+    assert!(received.as_publish().subscription_ids.is_empty());
 }
 
-/// Messages come in a stream while the subscription is replaced again and again.
-fn no_message_is_lost_while_a_subscription_is_replaced() {
+/// Replaces the subscription repeatedly while a publisher streams messages to it.
+fn replacing_subscription_loses_no_messages() {
     for version in VERSIONS {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
-            expect_whole_stream(version, qos);
+            expect_no_loss_while_resubscribing(version, qos);
         }
     }
 }
 
-fn expect_whole_stream(version: Version, qos: QoS) {
-    const MESSAGES: u16 = 500;
-    const SUBSCRIBES: u16 = 100;
+fn expect_no_loss_while_resubscribing(version: Version, qos: QoS) {
+    const MESSAGE_COUNT: u16 = 500;
+    const SUBSCRIBE_COUNT: u16 = 100;
     let broker = TestBroker::start();
     let mut client = broker.client(version, "client");
     client.subscribe_to("t", qos);
     let mut publisher = broker.client(version, "publisher");
-    let stream = thread::spawn(move || {
-        for number in 0..MESSAGES {
+    let publisher_thread = thread::spawn(move || {
+        for number in 0..MESSAGE_COUNT {
             publisher.publish(&message("t", qos, &number.to_be_bytes()));
         }
-        publisher.expect_silence();
+        publisher.expect_nothing_pending();
     });
-    let again = subscribe(version, 1, &[], &[(b"t", qos as u8)]);
-    let (mut asked, mut answered, mut received) = (0, 0, 0_u16);
-    while received < MESSAGES || answered < SUBSCRIBES {
-        if asked < SUBSCRIBES {
-            client.send_bytes(&again);
-            asked += 1;
+    let resubscribe = subscribe(version, 1, &[], &[(b"t", qos as u8)]);
+    let (mut subscribes_sent, mut subacks_received, mut messages_received) = (0, 0, 0_u16);
+    while messages_received < MESSAGE_COUNT || subacks_received < SUBSCRIBE_COUNT {
+        if subscribes_sent < SUBSCRIBE_COUNT {
+            client.send_bytes(&resubscribe);
+            subscribes_sent += 1;
         }
         let packet = client.receive();
-        if packet.first == 0x90 {
-            answered += 1;
+        if packet.first_byte == 0x90 {
+            subacks_received += 1;
             continue;
         }
-        let publish = packet.publish();
+        let publish = packet.as_publish();
         assert_eq!((publish.qos, publish.duplicate), (qos, false));
-        assert_eq!(publish.payload, received.to_be_bytes());
+        assert_eq!(publish.payload, messages_received.to_be_bytes());
         client.acknowledge(&publish);
-        received += 1;
+        messages_received += 1;
     }
-    client.expect_silence();
-    stream.join().unwrap();
+    client.expect_nothing_pending();
+    publisher_thread.join().unwrap();
 }
 
-fn many_filters_are_like_many_subscribes() {
+fn multiple_filters_act_as_separate_subscribes() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
-    let mut retained = message("c/1", QoS::AtLeastOnce, b"kept");
+    let mut retained = message("c/1", QoS::AtLeastOnce, b"retained");
     retained.retain = true;
     publisher.publish(&retained);
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
-        // The same one twice counts as the second.
+        // For a repeated filter, the last occurrence wins.
         let filters = [("a", 0), ("b/+", 1), ("c/#", 2), ("a", 2)];
         let requests =
-            filters.map(|(filter, qos)| (filter, SubscriptionOptions::of_qos(EVERY_QOS[qos])));
+            filters.map(|(filter, qos)| (filter, SubscriptionOptions::from_qos(EVERY_QOS[qos])));
         let granted = client.subscribe(&requests);
         let granted: Vec<u8> = granted.iter().map(|code| code.byte()).collect();
         assert_eq!(granted, [0, 1, 2, 2]);
-        client.take_message("c/1", b"kept");
-        client.expect_silence();
+        client.expect_and_ack("c/1", b"retained");
+        client.expect_nothing_pending();
         for (topic, qos) in [("a", 2), ("b/x", 1), ("c/x", 2)] {
             publisher.publish(&message(topic, QoS::ExactlyOnce, b"x"));
-            let received = client.take_message(topic, b"x");
-            assert_eq!(received.publish().qos, EVERY_QOS[qos]);
+            let received = client.expect_and_ack(topic, b"x");
+            assert_eq!(received.as_publish().qos, EVERY_QOS[qos]);
         }
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
 }
 
-fn what_is_granted_is_what_is_delivered() {
+fn delivery_qos_is_capped_by_granted_qos() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         let mut publisher = broker.client(version, "publisher");
-        for wanted in EVERY_QOS {
-            let codes = client.subscribe(&[("t", SubscriptionOptions::of_qos(wanted))]);
+        for requested in EVERY_QOS {
+            let codes = client.subscribe(&[("t", SubscriptionOptions::from_qos(requested))]);
             let granted = EVERY_QOS[usize::from(codes[0].byte())];
-            assert!(granted <= wanted);
+            assert!(granted <= requested);
             for published in EVERY_QOS {
                 publisher.publish(&message("t", published, b"x"));
-                let received = client.take_message("t", b"x");
-                assert_eq!(received.publish().qos, published.min(granted));
+                let received = client.expect_and_ack("t", b"x");
+                assert_eq!(received.as_publish().qos, published.min(granted));
             }
         }
     }
 }
 
-/// The cluster does not hear of it, so nobody would send the messages.
-fn what_is_not_granted_is_said() {
+/// If the route cannot be committed, other nodes would not forward messages, so the subscription
+/// must fail.
+fn failed_subscription_is_reported_in_suback() {
     let broker = TestBroker::start();
     for version in [Version::V3_1_1, Version::V5] {
         let mut client = broker.client(version, "client");
         let mut publisher = broker.client(version, "publisher");
-        broker.plane.cut_off(true);
-        let codes = client.subscribe(&[("t", SubscriptionOptions::of_qos(QoS::AtLeastOnce))]);
+        broker.control_plane.set_unavailable(true);
+        let codes = client.subscribe(&[("t", SubscriptionOptions::from_qos(QoS::AtLeastOnce))]);
         assert_eq!(codes, [ReasonCode::UnspecifiedError]);
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-        client.expect_silence();
-        broker.plane.cut_off(false);
+        client.expect_nothing_pending();
+        broker.control_plane.set_unavailable(false);
         client.subscribe_to("t", QoS::AtLeastOnce);
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-        client.take_message("t", b"x");
+        client.expect_and_ack("t", b"x");
     }
 }
 
-/// Those who ask for what has been asked for already depend on the same decision.
-fn nothing_is_granted_before_it_is_decided() {
+/// No SUBACK is sent before the route is committed, even if an earlier SUBSCRIBE has already
+/// requested the same filter.
+fn suback_waits_for_commit() {
     for version in [Version::V3_1_1, Version::V5] {
         let broker = TestBroker::start();
         let mut first = broker.client(version, "first");
         let mut second = broker.client(version, "second");
-        broker.plane.hold_back();
-        let ask = |client: &mut Client, id| {
+        broker.control_plane.pause_commits();
+        let subscribe_without_suback = |client: &mut Client, id| {
             client.send_bytes(&subscribe(version, id, &[], &[(b"t", 1)]));
-            client.expect_silence();
+            client.expect_nothing_pending();
         };
-        ask(&mut first, 1);
-        ask(&mut first, 2);
-        ask(&mut second, 1);
+        subscribe_without_suback(&mut first, 1);
+        subscribe_without_suback(&mut first, 2);
+        subscribe_without_suback(&mut second, 1);
         for _ in 0..3 {
-            broker.plane.wait_for_undecided(1);
-            broker.plane.decide_one();
+            broker.control_plane.wait_for_pending_proposals(1);
+            broker.control_plane.commit_next();
         }
-        let answers = [first.receive(), first.receive(), second.receive()];
-        let answers = answers.map(|answer| (answer.first, answer.body[1]));
-        assert_eq!(answers, [(0x90, 1), (0x90, 2), (0x90, 1)]);
+        let subacks = [first.receive(), first.receive(), second.receive()];
+        let subacks = subacks.map(|suback| (suback.first_byte, suback.body[1]));
+        assert_eq!(subacks, [(0x90, 1), (0x90, 2), (0x90, 1)]);
     }
 }
 
-/// Whatever became of what the client had asked before.
-fn what_is_granted_stays() {
+/// Of two pending SUBSCRIBEs for one filter, the first fails and the second succeeds. The failure
+/// must not remove the granted subscription.
+fn granted_subscription_survives_earlier_failure() {
     for version in [Version::V3_1_1, Version::V5] {
         let broker = TestBroker::start();
         let mut client = broker.client(version, "client");
-        broker.plane.hold_back();
+        broker.control_plane.pause_commits();
         for id in [1, 2] {
             client.send_bytes(&subscribe(version, id, &[], &[(b"t", 1)]));
-            client.expect_silence();
+            client.expect_nothing_pending();
         }
-        broker.plane.lose_one();
+        broker.control_plane.fail_next();
         assert_eq!(client.receive().body.last(), Some(&0x80));
-        broker.plane.decide_one();
+        broker.control_plane.commit_next();
         assert_eq!(client.receive().body.last(), Some(&1));
-        let mut publisher = broker.socket(version);
+        let mut publisher = broker.open_socket(version);
         publisher.send(&Packet::Connect(Connect::new(version, "publisher")));
-        broker.plane.wait_for_undecided(1);
-        broker.plane.decide_one();
+        broker.control_plane.wait_for_pending_proposals(1);
+        broker.control_plane.commit_next();
         publisher.receive();
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-        client.take_message("t", b"x");
+        client.expect_and_ack("t", b"x");
     }
 }
 
-fn subscribe_to_all(client: &mut Client) -> Vec<ReasonCode> {
+fn subscribe_to_each_filter_kind(client: &mut Client) -> Vec<ReasonCode> {
     let filters = ["a", "a/+", "#", "$share/g/a", "$share/g/#"];
-    client.subscribe(&filters.map(|filter| (filter, SubscriptionOptions::of_qos(QoS::AtMostOnce))))
+    client
+        .subscribe(&filters.map(|filter| (filter, SubscriptionOptions::from_qos(QoS::AtMostOnce))))
 }
 
-fn filters_with_wildcards_can_be_refused() {
+fn unsupported_filters_are_refused() {
     let granted = ReasonCode::Success;
-    for (wildcards, shared) in [(false, true), (true, false), (false, false)] {
-        let broker = TestBroker::with(Limits {
-            wildcard_subscriptions: wildcards,
-            shared_subscriptions: shared,
+    for (allow_wildcards, allow_shared) in [(false, true), (true, false), (false, false)] {
+        let broker = TestBroker::with_limits(Limits {
+            wildcard_subscriptions: allow_wildcards,
+            shared_subscriptions: allow_shared,
             ..Limits::default()
         });
         for version in [Version::V3_1_1, Version::V5] {
             let mut client = broker.client(version, "client");
-            let failure = |code| match version.is_5() {
+            let failure_code = |code| match version.is_v5() {
                 true => code,
                 false => ReasonCode::UnspecifiedError,
             };
-            let wildcard = match wildcards {
+            let wildcard_code = match allow_wildcards {
                 true => granted,
-                false => failure(ReasonCode::WildcardSubscriptionsNotSupported),
+                false => failure_code(ReasonCode::WildcardSubscriptionsNotSupported),
             };
-            let of_group = failure(ReasonCode::SharedSubscriptionsNotSupported);
-            let (share, both) = if shared {
-                (granted, wildcard)
+            let shared_failure = failure_code(ReasonCode::SharedSubscriptionsNotSupported);
+            let (shared_code, shared_wildcard_code) = if allow_shared {
+                (granted, wildcard_code)
             } else {
-                (of_group, of_group)
+                (shared_failure, shared_failure)
             };
-            let codes = subscribe_to_all(&mut client);
-            assert_eq!(codes, [granted, wildcard, wildcard, share, both]);
+            let codes = subscribe_to_each_filter_kind(&mut client);
+            assert_eq!(
+                codes,
+                [
+                    granted,
+                    wildcard_code,
+                    wildcard_code,
+                    shared_code,
+                    shared_wildcard_code
+                ]
+            );
             let mut publisher = broker.client(version, "publisher");
             publisher.publish(&message("b", QoS::AtLeastOnce, b"x"));
-            if wildcards {
+            if allow_wildcards {
                 client.expect_message("b", b"x");
             }
-            client.expect_silence();
+            client.expect_nothing_pending();
         }
     }
 }
 
-fn a_wanted_qos_of_3_ends_the_connection() {
+fn requested_qos_3_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "hostile");
         client.send_bytes(&subscribe(version, 1, &[], &[(b"fine", 0), (b"t", 3)]));
-        client.expect_end(ReasonCode::ProtocolError);
+        client.expect_disconnect(ReasonCode::ProtocolError);
     }
 }

@@ -1,4 +1,8 @@
-//! What a transport is for: an ordered stream of bytes without a loss, in both directions.
+//! Conformance tests for the network connection: an ordered, lossless byte stream in both
+//! directions, however packets are split across reads and writes.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use std::thread::{sleep, spawn};
 use std::time::Duration;
@@ -7,128 +11,140 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{ConnectBytes, PINGREQ, PUBACK, acknowledgement, join, publish, subscribe};
+use super::raw_packets::{PINGREQ, PUBACK, RawConnect, acknowledgement, join, publish, subscribe};
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {
-    packets_may_be_cut_anywhere: v5 ["4.2-1"], v3 ["7.1.1-1"];
-    packets_may_come_all_at_once: v5 ["4.2-1"], v3 ["7.1.1-1"];
-    a_stream_arrives_whole_and_in_order: v5 ["4.2-1"], v3 ["7.1.1-1"];
-    a_slow_reader_loses_nothing: v5 ["4.2-1"], v3 ["7.1.1-1"];
-    large_and_small_messages_do_not_mix: v5 ["4.2-1"], v3 ["7.1.1-1"];
+    packets_may_be_split_anywhere: v5 ["4.2-1"], v3 ["7.1.1-1"];
+    packets_may_be_pipelined: v5 ["4.2-1"], v3 ["7.1.1-1"];
+    stream_arrives_complete_and_in_order: v5 ["4.2-1"], v3 ["7.1.1-1"];
+    slow_reader_loses_nothing: v5 ["4.2-1"], v3 ["7.1.1-1"];
+    concurrent_publishers_do_not_corrupt_messages: v5 ["4.2-1"], v3 ["7.1.1-1"];
 }
 
-/// One byte at a time, and at each place in two.
-fn packets_may_be_cut_anywhere() {
+/// Sends the same packets split in two at every offset, and then one byte at a time.
+fn packets_may_be_split_anywhere() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let all = join(&[
-            &ConnectBytes::new(version, "client").bytes(),
+        let packets = join(&[
+            &RawConnect::new(version, "client").encode(),
             &subscribe(version, 1, &[], &[(b"t", 1)]),
             &publish(version, 0b0010, "t", Some(1), &[], b"payload"),
             &PINGREQ,
         ]);
-        let cuts = (0..all.len()).map(|at| vec![&all[..at], &all[at..]]);
-        let singly = all.chunks(1).collect();
-        for parts in cuts.chain([singly]) {
-            let mut client = broker.socket(version);
+        let two_part_splits =
+            (0..packets.len()).map(|offset| vec![&packets[..offset], &packets[offset..]]);
+        let single_bytes = packets.chunks(1).collect();
+        for parts in two_part_splits.chain([single_bytes]) {
+            let mut client = broker.open_socket(version);
             for part in parts {
                 client.send_bytes(part);
-                // The broker should see it by itself, and often does.
+                // Give the broker a chance to read this part on its own.
                 std::thread::yield_now();
             }
-            assert_eq!(client.receive().first, 0x20);
-            let mut first = [(); 4].map(|()| client.receive().first);
-            first.sort_unstable();
-            assert_eq!(first, [0x32, PUBACK, 0x90, 0xd0]);
+            assert_eq!(client.receive().first_byte, 0x20);
+            let mut first_bytes = [(); 4].map(|()| client.receive().first_byte);
+            first_bytes.sort_unstable();
+            // PUBLISH (QoS 1), PUBACK, SUBACK and PINGRESP.
+            assert_eq!(first_bytes, [0x32, PUBACK, 0x90, 0xd0]);
         }
     }
 }
 
-fn packets_may_come_all_at_once() {
+fn packets_may_be_pipelined() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::AtMostOnce);
-        let messages = (0..5_000_u16).map(|at| {
-            let id = at + 1;
-            publish(version, 0b0010, "nobody", Some(id), &[], &at.to_be_bytes())
+        let messages = (0..5_000_u16).map(|sequence| {
+            let id = sequence + 1;
+            publish(
+                version,
+                0b0010,
+                "nobody",
+                Some(id),
+                &[],
+                &sequence.to_be_bytes(),
+            )
         });
-        // A window of so many is for version 3 alone.
-        let count = if version.is_5() { 1_000 } else { 5_000 };
-        let all: Vec<u8> = messages.take(count).flatten().collect();
+        // Only MQTT 3 has no Receive Maximum, so send fewer messages in MQTT 5.
+        let count = if version.is_v5() { 1_000 } else { 5_000 };
+        let packets: Vec<u8> = messages.take(count).flatten().collect();
         let mut stream = client.socket.as_ref().unwrap().try_clone().unwrap();
-        let writer = spawn(move || std::io::Write::write_all(&mut stream, &all).unwrap());
+        let writer = spawn(move || std::io::Write::write_all(&mut stream, &packets).unwrap());
         for id in 1..=count as u16 {
             let puback = client.receive();
             assert_eq!(
-                (puback.first, &puback.body[..2]),
+                (puback.first_byte, &puback.body[..2]),
                 (PUBACK, &id.to_be_bytes()[..])
             );
         }
         writer.join().unwrap();
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
 }
 
-/// One with room for all that a test sends, however slow its subscriber is: what has
-/// none ends the subscriber's connection.
-fn roomy() -> TestBroker {
-    TestBroker::with(Limits {
+/// Starts a broker whose per-client queue holds everything that a test sends. A full queue would
+/// close a slow subscriber's connection.
+fn start_broker_with_large_queues() -> TestBroker {
+    TestBroker::with_limits(Limits {
         max_queue_bytes: 64 * 1024 * 1024,
         ..Limits::default()
     })
 }
 
-/// Sizes from nothing to more than a read of the broker, and back.
-fn payload(at: u32) -> Vec<u8> {
-    let bytes = [0, 1, 100, 1_023, 1_024, 5_000, 70_000, 3][at as usize % 8];
-    (0..bytes).map(|byte| (byte * 31 + at) as u8).collect()
+/// Returns a deterministic payload. Sizes cycle from empty to larger than one socket read by the
+/// broker.
+fn payload(sequence: u32) -> Vec<u8> {
+    let length = [0, 1, 100, 1_023, 1_024, 5_000, 70_000, 3][sequence as usize % 8];
+    (0..length)
+        .map(|byte| (byte * 31 + sequence) as u8)
+        .collect()
 }
 
-fn a_stream_arrives_whole_and_in_order() {
-    const MESSAGES: u32 = 400;
-    let broker = roomy();
+fn stream_arrives_complete_and_in_order() {
+    const MESSAGE_COUNT: u32 = 400;
+    let broker = start_broker_with_large_queues();
     for version in [Version::V3_1_1, Version::V5] {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::AtLeastOnce);
         let mut publisher = broker.client(version, "publisher");
         let writer = spawn(move || {
-            for at in 0..MESSAGES {
-                publisher.publish(&message("t", QoS::AtLeastOnce, &payload(at)));
+            for sequence in 0..MESSAGE_COUNT {
+                publisher.publish(&message("t", QoS::AtLeastOnce, &payload(sequence)));
             }
         });
-        for at in 0..MESSAGES {
-            client.take_message("t", &payload(at));
+        for sequence in 0..MESSAGE_COUNT {
+            client.expect_and_ack("t", &payload(sequence));
         }
         writer.join().unwrap();
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
 }
 
-/// What does not fit into the sockets waits in the broker.
-fn a_slow_reader_loses_nothing() {
-    let broker = roomy();
+/// The broker buffers what does not fit in the socket buffers.
+fn slow_reader_loses_nothing() {
+    let broker = start_broker_with_large_queues();
     let mut client = broker.client(Version::V5, "client");
     client.subscribe_to("t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     let large = vec![7; 30_000];
-    for at in 0..30 {
+    for sequence in 0..30 {
         publisher.publish(&message("t", QoS::AtLeastOnce, &large));
-        publisher.publish(&message("t", QoS::AtLeastOnce, &[at]));
+        publisher.publish(&message("t", QoS::AtLeastOnce, &[sequence]));
     }
-    for at in 0..30 {
-        client.take_message("t", &large);
-        let small = client.expect_message("t", &[at]);
-        let id = small.publish().packet_id.unwrap().get();
+    for sequence in 0..30 {
+        client.expect_and_ack("t", &large);
+        let small = client.expect_message("t", &[sequence]);
+        let id = small.as_publish().packet_id.unwrap().get();
         client.send_bytes(&acknowledgement(PUBACK, id));
         sleep(Duration::from_millis(1));
     }
-    client.expect_silence();
+    client.expect_nothing_pending();
 }
 
-fn large_and_small_messages_do_not_mix() {
-    let broker = roomy();
+fn concurrent_publishers_do_not_corrupt_messages() {
+    let broker = start_broker_with_large_queues();
     let mut client = broker.client(Version::V5, "client");
     client.subscribe_to("#", QoS::AtLeastOnce);
     let publishers: Vec<_> = ["a", "b", "c"]
@@ -136,24 +152,24 @@ fn large_and_small_messages_do_not_mix() {
         .map(|topic| {
             let mut publisher = broker.client(Version::V3_1_1, topic);
             spawn(move || {
-                for at in 0..40 {
-                    publisher.publish(&message(topic, QoS::AtLeastOnce, &payload(at)));
+                for sequence in 0..40 {
+                    publisher.publish(&message(topic, QoS::AtLeastOnce, &payload(sequence)));
                 }
             })
         })
         .collect();
-    let mut next = [0, 0, 0];
+    let mut next_sequence = [0, 0, 0];
     for _ in 0..120 {
         let received = client.receive();
-        let publish = received.publish();
-        let at = usize::from(publish.topic.as_bytes()[0] - b'a');
+        let publish = received.as_publish();
+        let publisher_index = usize::from(publish.topic.as_bytes()[0] - b'a');
         assert!(
-            publish.payload == payload(next[at]),
-            "{} {}",
+            publish.payload == payload(next_sequence[publisher_index]),
+            "wrong payload on topic {} at sequence {}",
             publish.topic,
-            next[at]
+            next_sequence[publisher_index]
         );
-        next[at] += 1;
+        next_sequence[publisher_index] += 1;
         client.acknowledge(&publish);
     }
     for publisher in publishers {

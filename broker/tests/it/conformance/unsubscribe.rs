@@ -1,44 +1,48 @@
-//! UNSUBSCRIBE: what ends, and what does not.
+//! Conformance tests for UNSUBSCRIBE: new deliveries stop, while deliveries already in flight
+//! complete.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{PUBACK, acknowledgement, join, subscribe, unsubscribe};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{PUBACK, acknowledgement, join, subscribe, unsubscribe};
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {
-    an_unsubscribe_without_a_filter_ends_the_connection:
+    unsubscribe_without_filter_closes_connection:
         v5 ["3.10.3-2"], v3 ["3.10.3-2", "4.8.0-1"];
-    filters_are_compared_by_their_characters: v5 ["3.10.4-1", "4.7.3-4"], v3 ["3.10.4-1", "4.7.3-4"];
-    nothing_new_comes_after_an_unsubscribe: v5 ["3.10.4-1"], v3 ["3.10.4-1", "3.10.4-2"];
-    retained_messages_stop_with_the_subscription: v3 ["3.10.4-2"];
-    what_has_been_begun_is_completed: v3 ["3.10.4-3"];
-    every_unsubscribe_is_answered:
+    unsubscribe_requires_exact_filter: v5 ["3.10.4-1", "4.7.3-4"], v3 ["3.10.4-1", "4.7.3-4"];
+    no_new_messages_after_unsubscribe: v5 ["3.10.4-1"], v3 ["3.10.4-1", "3.10.4-2"];
+    unsubscribe_stops_pending_retained_messages: v3 ["3.10.4-2"];
+    in_flight_messages_complete_after_unsubscribe: v3 ["3.10.4-3"];
+    every_unsubscribe_gets_unsuback:
         v5 ["3.10.4-4", "3.10.4-5"], v3 ["3.10.4-4", "3.10.4-5"];
-    many_filters_are_like_many_unsubscribes: v5 ["3.10.4-6"], v3 ["3.10.4-6"];
-    the_filters_of_others_stay: v5 ["3.10.4-1"], v3 ["3.10.4-1"];
+    multiple_filters_act_as_separate_unsubscribes: v5 ["3.10.4-6"], v3 ["3.10.4-6"];
+    unsubscribe_does_not_affect_other_clients: v5 ["3.10.4-1"], v3 ["3.10.4-1"];
 }
 
-fn an_unsubscribe_without_a_filter_ends_the_connection() {
+fn unsubscribe_without_filter_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "hostile");
         client.send_bytes(&unsubscribe(version, 1, &[]));
-        client.expect_end(ReasonCode::ProtocolError);
+        client.expect_disconnect(ReasonCode::ProtocolError);
     }
 }
 
-fn filters_are_compared_by_their_characters() {
+fn unsubscribe_requires_exact_filter() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         client.subscribe_to("a/+", QoS::AtMostOnce);
         let mut publisher = broker.client(version, "publisher");
-        for other in ["a/b", "a/#", "#", "A/+", "a/+/", "/a/+", "+/+", "a/+/#"] {
-            let codes = client.unsubscribe(&[other]);
+        for other_filter in ["a/b", "a/#", "#", "A/+", "a/+/", "/a/+", "+/+", "a/+/#"] {
+            let codes = client.unsubscribe(&[other_filter]);
             assert!(
                 codes
                     .iter()
@@ -49,8 +53,8 @@ fn filters_are_compared_by_their_characters() {
         }
         client.unsubscribe(&["a/+"]);
         publisher.publish(&message("a/b", QoS::AtLeastOnce, b"x"));
-        client.expect_silence();
-        // Characters that look alike are others: an accent in one and in two.
+        client.expect_nothing_pending();
+        // Precomposed and decomposed forms of an accented character are different filters.
         client.subscribe_to("caf\u{e9}", QoS::AtMostOnce);
         client.unsubscribe(&["cafe\u{301}"]);
         publisher.publish(&message("caf\u{e9}", QoS::AtLeastOnce, b"x"));
@@ -58,36 +62,36 @@ fn filters_are_compared_by_their_characters() {
     }
 }
 
-fn nothing_new_comes_after_an_unsubscribe() {
+fn no_new_messages_after_unsubscribe() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         for filter in ["t", "t/#", "+"] {
             client.subscribe_to(filter, QoS::AtLeastOnce);
         }
         client.unsubscribe(&["t", "t/#"]);
         let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"by the other"));
-        client.take_message("t", b"by the other");
-        publisher.publish(&message("t/x", QoS::AtLeastOnce, b"by none"));
+        publisher.publish(&message("t", QoS::AtLeastOnce, b"still matches"));
+        client.expect_and_ack("t", b"still matches");
+        publisher.publish(&message("t/x", QoS::AtLeastOnce, b"no match"));
         client.unsubscribe(&["+"]);
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"by none"));
-        client.expect_silence();
-        // Nor is anything kept for it while it is away.
-        client.leave();
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"by none"));
-        broker.connect(&connect).expect_silence();
-        broker.client(version, "client").leave();
+        publisher.publish(&message("t", QoS::AtLeastOnce, b"no match"));
+        client.expect_nothing_pending();
+        // Nothing is queued for the session while it is offline either.
+        client.disconnect();
+        publisher.publish(&message("t", QoS::AtLeastOnce, b"no match"));
+        broker.connect(&connect).expect_nothing_pending();
+        broker.client(version, "client").disconnect();
     }
 }
 
-/// Those that are only waiting to be sent were not begun.
-fn retained_messages_stop_with_the_subscription() {
-    const RETAINED: usize = 200;
+/// Retained messages that are not yet in flight are dropped with the subscription.
+fn unsubscribe_stops_pending_retained_messages() {
+    const RETAINED_COUNT: usize = 200;
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
-    for number in 0..RETAINED {
+    for number in 0..RETAINED_COUNT {
         let topic = format!("r/{number}");
         let mut publish = message(&topic, QoS::AtLeastOnce, b"x");
         publish.retain = true;
@@ -95,100 +99,107 @@ fn retained_messages_stop_with_the_subscription() {
     }
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
-        // At once, so that the answer of the cluster comes after it has changed its mind.
+        // Pipeline both packets, so that the UNSUBSCRIBE is handled before the subscription
+        // commits.
         client.send_bytes(&join(&[
             &subscribe(version, 1, &[], &[(b"r/#", 0)]),
             &unsubscribe(version, 2, &[b"r/#"]),
         ]));
-        let mut answers = [client.receive().first, client.receive().first];
-        answers.sort_unstable();
-        assert_eq!(answers, [0x90, 0xb0]);
-        client.expect_silence();
-        // While most of them wait for acknowledgements.
+        let mut first_bytes = [client.receive().first_byte, client.receive().first_byte];
+        first_bytes.sort_unstable();
+        assert_eq!(first_bytes, [0x90, 0xb0]);
+        client.expect_nothing_pending();
+        // Unsubscribe while most retained messages are waiting for space in the in-flight window.
         client.subscribe_to("r/#", QoS::AtLeastOnce);
         client.send_bytes(&unsubscribe(version, 2, &[b"r/#"]));
-        let mut begun = Vec::new();
+        let mut in_flight = Vec::new();
         loop {
             let packet = client.receive();
             match packet.packet() {
-                Packet::Publish(_) => begun.push(packet),
+                Packet::Publish(_) => in_flight.push(packet),
                 Packet::UnsubAck(_) => break,
-                other => panic!("{other:?} instead of an UNSUBACK"),
+                other => panic!("expected an UNSUBACK, got {other:?}"),
             }
         }
-        let mut received = 0;
-        while !begun.is_empty() {
-            received += begun.len();
-            for packet in begun.drain(..) {
-                client.acknowledge(&packet.publish());
+        let mut received_count = 0;
+        while !in_flight.is_empty() {
+            received_count += in_flight.len();
+            for packet in in_flight.drain(..) {
+                client.acknowledge(&packet.as_publish());
             }
             client.send(&Packet::PingReq);
             while let packet = client.receive()
                 && packet.packet() != Packet::PingResp
             {
-                begun.push(packet);
+                in_flight.push(packet);
             }
         }
-        assert!(received < RETAINED / 2, "{received} came");
+        assert!(
+            received_count < RETAINED_COUNT / 2,
+            "received {received_count} retained messages despite unsubscribing"
+        );
     }
 }
 
-fn what_has_been_begun_is_completed() {
+fn in_flight_messages_complete_after_unsubscribe() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = lasting(version, "client", false);
+        let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&message("t", QoS::AtLeastOnce, b"one"));
         publisher.publish(&message("t", QoS::ExactlyOnce, b"two"));
-        let one = client.expect_message("t", b"one");
-        let two = client.expect_message("t", b"two");
+        let qos1_message = client.expect_message("t", b"one");
+        let qos2_message = client.expect_message("t", b"two");
         client.unsubscribe(&["t"]);
-        client.acknowledge(&two.publish());
-        client.expect_silence();
-        // The other one is sent again as if nothing had happened.
-        client.vanish();
+        client.acknowledge(&qos2_message.as_publish());
+        client.expect_nothing_pending();
+        // The unacknowledged QoS 1 message is still resent after a reconnect.
+        client.close_without_disconnect();
         let mut client = broker.connect(&connect);
-        let again = client.expect_message("t", b"one");
-        assert_eq!(again.publish().packet_id, one.publish().packet_id);
-        let id = again.publish().packet_id.unwrap().get();
+        let resent = client.expect_message("t", b"one");
+        assert_eq!(
+            resent.as_publish().packet_id,
+            qos1_message.as_publish().packet_id
+        );
+        let id = resent.as_publish().packet_id.unwrap().get();
         client.send_bytes(&acknowledgement(PUBACK, id));
-        client.expect_silence();
-        client.vanish();
-        broker.connect(&connect).expect_silence();
-        broker.client(version, "client").leave();
+        client.expect_nothing_pending();
+        client.close_without_disconnect();
+        broker.connect(&connect).expect_nothing_pending();
+        broker.client(version, "client").disconnect();
     }
 }
 
-fn every_unsubscribe_is_answered() {
+fn every_unsubscribe_gets_unsuback() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::AtMostOnce);
-        // One that there is, that there is no more, and that there never was.
+        // An existing subscription, one already removed, and one that never existed.
         for (filter, id) in [(&b"t"[..], 5_u16), (b"t", 6), (b"never/#", 0xffff)] {
             client.send_bytes(&unsubscribe(version, id, &[filter]));
             let unsuback = client.receive();
             assert_eq!(
-                (unsuback.first, &unsuback.body[..2]),
+                (unsuback.first_byte, &unsuback.body[..2]),
                 (0xb0, &id.to_be_bytes()[..])
             );
-            client.expect_silence();
+            client.expect_nothing_pending();
         }
     }
 }
 
-fn many_filters_are_like_many_unsubscribes() {
+fn multiple_filters_act_as_separate_unsubscribes() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         let filters = ["a", "b/+", "c/#", "d"];
-        let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
+        let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
         client.subscribe(&filters.map(|filter| (filter, options)));
-        // One answer, also for one that is named twice and one that is not there.
+        // One UNSUBACK covers all filters, including a repeated and an unknown one.
         let codes = client.unsubscribe(&["a", "c/#", "a", "x", "b/+"]);
-        if version.is_5() {
+        if version.is_v5() {
             let codes: Vec<u8> = codes.iter().map(|code| code.byte()).collect();
             assert_eq!(codes, [0, 0, 0x11, 0x11, 0]);
         }
@@ -197,25 +208,25 @@ fn many_filters_are_like_many_unsubscribes() {
             publisher.publish(&message(topic, QoS::AtLeastOnce, b"x"));
         }
         client.expect_message("d", b"x");
-        client.expect_silence();
+        client.expect_nothing_pending();
     }
 }
 
-fn the_filters_of_others_stay() {
+fn unsubscribe_does_not_affect_other_clients() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut stays = broker.client(version, "stays");
-        let mut goes = broker.client(version, "goes");
-        let mut shares = broker.client(version, "shares");
-        stays.subscribe_to("t", QoS::AtMostOnce);
-        goes.subscribe_to("t", QoS::AtMostOnce);
-        shares.subscribe_to("$share/g/t", QoS::AtMostOnce);
-        goes.unsubscribe(&["t"]);
-        goes.unsubscribe(&["$share/g/t"]);
+        let mut remaining = broker.client(version, "remaining");
+        let mut unsubscriber = broker.client(version, "unsubscriber");
+        let mut group_member = broker.client(version, "group-member");
+        remaining.subscribe_to("t", QoS::AtMostOnce);
+        unsubscriber.subscribe_to("t", QoS::AtMostOnce);
+        group_member.subscribe_to("$share/g/t", QoS::AtMostOnce);
+        unsubscriber.unsubscribe(&["t"]);
+        unsubscriber.unsubscribe(&["$share/g/t"]);
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-        stays.expect_message("t", b"x");
-        shares.expect_message("t", b"x");
-        goes.expect_silence();
+        remaining.expect_message("t", b"x");
+        group_member.expect_message("t", b"x");
+        unsubscriber.expect_nothing_pending();
     }
 }

@@ -1,4 +1,8 @@
-//! MQTT inside of WebSocket: frames by hand, as MQTT's packets elsewhere.
+//! Conformance tests for MQTT over WebSocket. Frames are encoded by hand so that the tests control
+//! their types and boundaries.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -6,157 +10,173 @@ use std::net::TcpStream;
 use quorate_broker::ListenerTransport;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{ConnectBytes, PINGREQ, join, publish, subscribe};
-use crate::support::{PATH, TestBroker, VERSIONS, connect, listener, websocket};
+use super::raw_packets::{PINGREQ, RawConnect, join, publish, subscribe};
+use crate::support::{TestBroker, VERSIONS, WEBSOCKET_PATH, connect, listener, websocket_config};
 
 conformance! {
-    packets_come_in_binary_frames: v5 ["6.0.0-1"], v3 ["6.0.0-1"];
-    another_kind_of_frame_ends_the_connection: v5 ["6.0.0-1"], v3 ["6.0.0-1"];
-    frames_and_packets_have_borders_of_their_own: v5 ["6.0.0-2"], v3 ["6.0.0-2"];
-    the_subprotocol_is_mqtt: v5 ["6.0.0-4"], v3 ["6.0.0-4"];
+    packets_use_binary_frames: v5 ["6.0.0-1"], v3 ["6.0.0-1"];
+    text_frame_closes_connection: v5 ["6.0.0-1"], v3 ["6.0.0-1"];
+    packets_need_not_align_with_frames: v5 ["6.0.0-2"], v3 ["6.0.0-2"];
+    mqtt_subprotocol_is_negotiated: v5 ["6.0.0-4"], v3 ["6.0.0-4"];
 }
 
+/// The FIN bit in the first byte of a frame. The constants below are opcodes (RFC 6455).
 const FINAL: u8 = 0x80;
 const CONTINUATION: u8 = 0;
 const TEXT: u8 = 1;
 const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
 
-fn broker() -> TestBroker {
-    TestBroker::on(vec![listener(ListenerTransport::Stream {
+fn start_websocket_broker() -> TestBroker {
+    TestBroker::with_listeners(vec![listener(ListenerTransport::Stream {
         proxy_protocol: false,
         tls: None,
-        websocket: Some(websocket()),
+        websocket: Some(websocket_config()),
     })])
 }
 
-/// Offers these protocols, and returns the head of the response in small letters.
-fn shake_hands(stream: &mut TcpStream, protocols: Option<&str>) -> String {
-    let offer = protocols.map(|protocols| format!("Sec-WebSocket-Protocol: {protocols}\r\n"));
+/// Sends an upgrade request that offers `protocols` and returns the response head in lower case.
+fn handshake(stream: &mut TcpStream, protocols: Option<&str>) -> String {
+    let protocol_header =
+        protocols.map(|protocols| format!("Sec-WebSocket-Protocol: {protocols}\r\n"));
     let request = format!(
-        "GET {PATH} HTTP/1.1\r\nHost: broker\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+        "GET {WEBSOCKET_PATH} HTTP/1.1\r\nHost: broker\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n{}\r\n",
-        offer.unwrap_or_default()
+        protocol_header.unwrap_or_default()
     );
     stream.write_all(request.as_bytes()).unwrap();
-    let mut head = Vec::new();
+    let mut response_head = Vec::new();
     let mut byte = [0];
-    while !head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).unwrap() > 0 {
-        head.push(byte[0]);
+    while !response_head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).unwrap() > 0 {
+        response_head.push(byte[0]);
     }
-    String::from_utf8(head).unwrap().to_ascii_lowercase()
+    String::from_utf8(response_head)
+        .unwrap()
+        .to_ascii_lowercase()
 }
 
-fn open(broker: &TestBroker) -> TcpStream {
+fn open_websocket(broker: &TestBroker) -> TcpStream {
     let mut stream = connect(broker.address);
-    let head = shake_hands(&mut stream, Some("mqtt"));
-    assert!(head.starts_with("http/1.1 101"), "{head}");
+    let response_head = handshake(&mut stream, Some("mqtt"));
+    assert!(response_head.starts_with("http/1.1 101"), "{response_head}");
     stream
 }
 
-/// A frame of a client, whose payload is masked.
-fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
-    let key = [0x51, 0x0c, 0xa7, 0x99];
+/// Encodes a client-to-server frame with a masked payload.
+fn client_frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
+    let masking_key = [0x51, 0x0c, 0xa7, 0x99];
     let length = match payload.len() {
-        short @ 0..126 => vec![0x80 | short as u8],
-        long => join(&[&[0x80 | 126], &u16::try_from(long).unwrap().to_be_bytes()]),
+        short_len @ 0..126 => vec![0x80 | short_len as u8],
+        long_len => join(&[
+            &[0x80 | 126],
+            &u16::try_from(long_len).unwrap().to_be_bytes(),
+        ]),
     };
     let masked: Vec<u8> = payload
         .iter()
-        .zip(key.iter().cycle())
+        .zip(masking_key.iter().cycle())
         .map(|(byte, mask)| byte ^ mask)
         .collect();
-    join(&[&[first], &length, &key, &masked])
+    join(&[&[first_byte], &length, &masking_key, &masked])
 }
 
-/// The next frame of the broker; None at the end.
-fn receive(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
-    let mut head = [0; 2];
-    if let Err(error) = stream.read_exact(&mut head) {
-        let is_end = matches!(
+/// Reads the next frame as its first byte and payload. Returns `None` if the connection is closed.
+fn receive_frame(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
+    let mut header = [0; 2];
+    if let Err(error) = stream.read_exact(&mut header) {
+        let is_closed = matches!(
             error.kind(),
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
         );
-        assert!(is_end, "no frame, and no end: {error}");
+        assert!(
+            is_closed,
+            "expected a frame or a closed connection: {error}"
+        );
         return None;
     }
-    let length = match head[1] {
+    let length = match header[1] {
         126 => {
             let mut length = [0; 2];
             stream.read_exact(&mut length).unwrap();
             usize::from(u16::from_be_bytes(length))
         }
-        short @ 0..126 => usize::from(short),
-        other => panic!("a length of {other}"),
+        short_len @ 0..126 => usize::from(short_len),
+        other => panic!("unexpected frame length byte {other}"),
     };
     let mut payload = vec![0; length];
     stream.read_exact(&mut payload).unwrap();
-    Some((head[0], payload))
+    Some((header[0], payload))
 }
 
-/// All that comes in binary frames until there are so many bytes.
+/// Concatenates the payloads of binary frames until at least `count` bytes have arrived.
 fn receive_bytes(stream: &mut TcpStream, count: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while bytes.len() < count {
-        let (first, payload) = receive(stream).unwrap();
-        let opcode = first & 0x0f;
-        assert!(opcode == BINARY || opcode == CONTINUATION, "{first:#x}");
+        let (first_byte, payload) = receive_frame(stream).unwrap();
+        let opcode = first_byte & 0x0f;
+        assert!(
+            opcode == BINARY || opcode == CONTINUATION,
+            "{first_byte:#x}"
+        );
         bytes.extend(payload);
     }
     bytes
 }
 
 fn connect_bytes(version: Version) -> Vec<u8> {
-    ConnectBytes::new(version, "client").bytes()
+    RawConnect::new(version, "client").encode()
 }
 
-fn packets_come_in_binary_frames() {
-    let broker = broker();
+fn packets_use_binary_frames() {
+    let broker = start_websocket_broker();
     for version in VERSIONS {
-        let mut stream = open(&broker);
-        let (first, connack) = {
+        let mut stream = open_websocket(&broker);
+        let (first_byte, connack) = {
             stream
-                .write_all(&frame(FINAL | BINARY, &connect_bytes(version)))
+                .write_all(&client_frame(FINAL | BINARY, &connect_bytes(version)))
                 .unwrap();
-            receive(&mut stream).unwrap()
+            receive_frame(&mut stream).unwrap()
         };
-        assert_eq!((first, connack[0]), (FINAL | BINARY, 0x20));
-        let all = join(&[
+        assert_eq!((first_byte, connack[0]), (FINAL | BINARY, 0x20));
+        let packets = join(&[
             &subscribe(version, 1, &[], &[(b"t", 0)]),
             &publish(version, 0b0010, "t", Some(1), &[], &[7; 1_000]),
             &PINGREQ,
         ]);
-        stream.write_all(&frame(FINAL | BINARY, &all)).unwrap();
+        stream
+            .write_all(&client_frame(FINAL | BINARY, &packets))
+            .unwrap();
         receive_bytes(&mut stream, 1_000);
     }
 }
 
-/// As the first frame, and as one after packets that were taken.
-fn another_kind_of_frame_ends_the_connection() {
-    let broker = broker();
+/// Sends a text frame both as the first frame and after a successful CONNECT.
+fn text_frame_closes_connection() {
+    let broker = start_websocket_broker();
     for version in VERSIONS {
-        for is_in in [false, true] {
-            // Text of its own, and text that goes on in a second frame.
+        for is_connected in [false, true] {
+            // A complete text frame, then the first fragment of one.
             for opcode in [FINAL | TEXT, TEXT] {
-                let mut stream = open(&broker);
-                if is_in {
-                    let frame = frame(FINAL | BINARY, &connect_bytes(version));
+                let mut stream = open_websocket(&broker);
+                if is_connected {
+                    let frame = client_frame(FINAL | BINARY, &connect_bytes(version));
                     stream.write_all(&frame).unwrap();
                     assert_eq!(receive_bytes(&mut stream, 4)[0], 0x20);
                 }
-                let packet = match is_in {
+                let packet = match is_connected {
                     true => PINGREQ.to_vec(),
                     false => connect_bytes(version),
                 };
-                stream.write_all(&frame(opcode, &packet)).unwrap();
-                // No packet answers it; a close frame may say why.
-                while let Some((first, payload)) = receive(&mut stream) {
-                    let may_say_goodbye = is_in && version.is_5();
-                    let is_goodbye =
-                        may_say_goodbye && first == FINAL | BINARY && payload[0] == 0xe0;
+                stream.write_all(&client_frame(opcode, &packet)).unwrap();
+                // The packet gets no response: only a close frame or an MQTT 5 DISCONNECT may
+                // follow.
+                while let Some((first_byte, payload)) = receive_frame(&mut stream) {
+                    let may_send_disconnect = is_connected && version.is_v5();
+                    let is_disconnect =
+                        may_send_disconnect && first_byte == FINAL | BINARY && payload[0] == 0xe0;
                     assert!(
-                        first == FINAL | CLOSE || is_goodbye,
-                        "{first:#x} {payload:?}"
+                        first_byte == FINAL | CLOSE || is_disconnect,
+                        "{first_byte:#x} {payload:?}"
                     );
                 }
             }
@@ -164,62 +184,68 @@ fn another_kind_of_frame_ends_the_connection() {
     }
 }
 
-fn frames_and_packets_have_borders_of_their_own() {
-    let broker = broker();
+fn packets_need_not_align_with_frames() {
+    let broker = start_websocket_broker();
     for version in VERSIONS {
-        let all = join(&[
+        let packets = join(&[
             &connect_bytes(version),
             &subscribe(version, 1, &[], &[(b"t", 0)]),
             &publish(version, 0, "t", None, &[], b"payload"),
             &PINGREQ,
         ]);
-        for size in [1, 2, 3, 5, 11, all.len()] {
+        for size in [1, 2, 3, 5, 11, packets.len()] {
             for is_fragmented in [false, true] {
-                let mut stream = open(&broker);
-                let mut parts = all.chunks(size).peekable();
+                let mut stream = open_websocket(&broker);
+                let mut parts = packets.chunks(size).peekable();
                 let mut opcode = BINARY;
                 while let Some(part) = parts.next() {
                     let is_final = !is_fragmented || parts.peek().is_none();
-                    let first = opcode | if is_final { FINAL } else { 0 };
-                    stream.write_all(&frame(first, part)).unwrap();
+                    let first_byte = opcode | if is_final { FINAL } else { 0 };
+                    stream.write_all(&client_frame(first_byte, part)).unwrap();
                     if is_fragmented {
                         opcode = CONTINUATION;
                     }
                 }
                 let mut bytes = receive_bytes(&mut stream, 2);
-                // The PINGRESP may overtake the SUBACK and the message behind it.
-                let has = |bytes: &[u8], part: &[u8]| {
+                // The PINGRESP may arrive before the SUBACK and the message that follows it.
+                let contains = |bytes: &[u8], part: &[u8]| {
                     bytes.windows(part.len()).any(|window| window == part)
                 };
-                let suback = if version.is_5() { 4 } else { 3 };
-                while !has(&bytes, &[0xd0, 0]) || !has(&bytes, b"payload") {
+                let suback_len = if version.is_v5() { 4 } else { 3 };
+                while !contains(&bytes, &[0xd0, 0]) || !contains(&bytes, b"payload") {
                     bytes.extend(receive_bytes(&mut stream, 1));
                     assert!(bytes.len() < 200);
                 }
                 assert_eq!(bytes[0], 0x20);
-                assert!(has(&bytes, &[0x90, suback, 0, 1]), "{bytes:?}");
+                assert!(contains(&bytes, &[0x90, suback_len, 0, 1]), "{bytes:?}");
             }
         }
     }
 }
 
-fn the_subprotocol_is_mqtt() {
-    let broker = broker();
+fn mqtt_subprotocol_is_negotiated() {
+    let broker = start_websocket_broker();
     for protocols in ["mqtt", "mqttv3.1, mqtt", "mqtt, chat", "chat,mqtt"] {
         let mut stream = connect(broker.address);
-        let head = shake_hands(&mut stream, Some(protocols));
-        assert!(head.starts_with("http/1.1 101"), "{head}");
-        let chosen: Vec<_> = head
+        let response_head = handshake(&mut stream, Some(protocols));
+        assert!(response_head.starts_with("http/1.1 101"), "{response_head}");
+        let selected_protocols: Vec<_> = response_head
             .lines()
             .filter_map(|line| line.strip_prefix("sec-websocket-protocol:"))
             .map(str::trim)
             .collect();
-        assert_eq!(chosen, ["mqtt"], "of {protocols}");
+        assert_eq!(selected_protocols, ["mqtt"], "offered: {protocols}");
     }
     for protocols in [None, Some("chat"), Some("mqttv9")] {
         let mut stream = connect(broker.address);
-        let head = shake_hands(&mut stream, protocols);
-        assert!(!head.contains("sec-websocket-protocol: mqttv9"), "{head}");
-        assert!(!head.starts_with("http/1.1 101"), "{head}");
+        let response_head = handshake(&mut stream, protocols);
+        assert!(
+            !response_head.contains("sec-websocket-protocol: mqttv9"),
+            "{response_head}"
+        );
+        assert!(
+            !response_head.starts_with("http/1.1 101"),
+            "{response_head}"
+        );
     }
 }

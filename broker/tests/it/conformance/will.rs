@@ -1,4 +1,8 @@
-//! What is published for a client that goes without a goodbye.
+//! Conformance tests for will messages: when they are published, delayed or discarded.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
+//! or fail commits to the cluster state.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -8,30 +12,30 @@ use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, SubscriptionOp
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::bytes::{ConnectBytes, counted, join, user_property};
-use super::connect::lasting;
+use super::connect::persistent_connect;
+use super::raw_packets::{RawConnect, join, length_prefixed, user_property};
 use crate::support::{Client, SHORT_TIMEOUT, SHORT_TIMEOUT_S, TestBroker, VERSIONS};
 
 conformance! {
-    a_will_is_published_when_the_network_fails:
+    will_is_published_on_network_failure:
         v5 ["3.1.2-7", "3.1.2-8"], v3 ["3.1.2-8", "3.1.2-9"];
-    a_will_is_published_when_the_broker_ends_the_connection:
+    will_is_published_on_protocol_error:
         v5 ["3.1.2-7", "3.1.2-8"], v3 ["3.1.2-8"];
-    a_will_is_published_when_the_id_is_taken_over: v5 ["3.1.2-8"], v3 ["3.1.2-8"];
-    a_goodbye_discards_the_will:
+    will_is_published_on_takeover: v5 ["3.1.2-8"], v3 ["3.1.2-8"];
+    normal_disconnect_discards_will:
         v5 ["3.1.2-8", "3.1.2-10", "3.14.4-3"], v3 ["3.1.2-8", "3.1.2-10", "3.14.4-3"];
-    a_goodbye_that_is_read_late_discards_the_will: v5 ["3.14.4-3"], v3 ["3.14.4-3"];
-    a_goodbye_with_another_reason_publishes_the_will: v5 ["3.1.2-8", "3.14.4-3"];
-    a_will_is_published_once: v5 ["3.1.2-10"], v3 ["3.1.2-10"];
-    without_a_will_none_is_published: v3 ["3.1.2-12"];
-    a_will_is_retained_if_its_client_wants_it: v5 ["3.1.2-14", "3.1.2-15"], v3 ["3.1.2-17"];
-    a_will_waits_for_its_delay: v5 ["3.1.2-8", "3.1.2-7"];
-    a_will_does_not_wait_for_longer_than_its_session: v5 ["3.1.2-8"];
-    whoever_comes_back_in_time_has_no_will_published: v5 ["3.1.3-9", "3.1.2-8"];
-    the_user_properties_of_a_will_keep_their_order: v5 ["3.1.3-10"];
+    reconnect_racing_disconnect_discards_will: v5 ["3.14.4-3"], v3 ["3.14.4-3"];
+    disconnect_with_other_reason_publishes_will: v5 ["3.1.2-8", "3.14.4-3"];
+    will_is_published_once: v5 ["3.1.2-10"], v3 ["3.1.2-10"];
+    no_will_is_published_without_will_flag: v3 ["3.1.2-12"];
+    will_is_retained_only_if_requested: v5 ["3.1.2-14", "3.1.2-15"], v3 ["3.1.2-17"];
+    will_waits_for_delay_interval: v5 ["3.1.2-8", "3.1.2-7"];
+    delayed_will_is_published_when_session_ends: v5 ["3.1.2-8"];
+    reconnect_within_delay_cancels_will: v5 ["3.1.3-9", "3.1.2-8"];
+    will_user_properties_keep_their_order: v5 ["3.1.3-10"];
 }
 
-fn will() -> LastWill<'static> {
+fn default_will() -> LastWill<'static> {
     LastWill {
         topic: "will",
         payload: b"bye",
@@ -42,287 +46,317 @@ fn will() -> LastWill<'static> {
     }
 }
 
-fn mortal(version: Version, id: &str) -> Connect<'_> {
+fn connect_with_will(version: Version, id: &str) -> Connect<'_> {
     let mut connect = Connect::new(version, id);
-    connect.will = Some(will());
+    connect.will = Some(default_will());
     connect
 }
 
-fn watcher(broker: &TestBroker) -> Client {
+fn watch_wills(broker: &TestBroker) -> Client {
     let mut watcher = broker.client(Version::V5, "watcher");
     watcher.subscribe_to("will", QoS::ExactlyOnce);
     watcher
 }
 
-fn a_will_is_published_when_the_network_fails() {
+fn will_is_published_on_network_failure() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            let mut connect = mortal(version, "mortal");
+            let mut connect = connect_with_will(version, "with-will");
             connect.will.as_mut().unwrap().qos = qos;
             let mut client = broker.connect(&connect);
-            client.expect_silence();
-            watcher.expect_silence();
-            client.vanish();
-            let received = watcher.take_message("will", b"bye");
-            assert_eq!(received.publish().qos, qos);
-            // In the middle of a packet.
+            client.expect_nothing_pending();
+            watcher.expect_nothing_pending();
+            client.close_without_disconnect();
+            let received = watcher.expect_and_ack("will", b"bye");
+            assert_eq!(received.as_publish().qos, qos);
+            // The connection fails in the middle of a packet.
             let mut client = broker.connect(&connect);
             client.send_bytes(&[0x30, 100, 0]);
-            client.vanish();
-            watcher.take_message("will", b"bye");
+            client.close_without_disconnect();
+            watcher.expect_and_ack("will", b"bye");
         }
     }
-    watcher.expect_silence();
+    watcher.expect_nothing_pending();
 }
 
-fn a_will_is_published_when_the_broker_ends_the_connection() {
+fn will_is_published_on_protocol_error() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
-        let mut client = broker.connect(&mortal(version, "mortal"));
+        let mut client = broker.connect(&connect_with_will(version, "with-will"));
         client.send_bytes(&[0x36, 5, 0, 1, b't', 0, 1]);
-        client.expect_end(ReasonCode::MalformedPacket);
-        watcher.take_message("will", b"bye");
-        let mut client = broker.connect(&mortal(version, "mortal"));
-        client.send_bytes(&ConnectBytes::new(version, "mortal").bytes());
-        client.expect_end(ReasonCode::ProtocolError);
-        watcher.take_message("will", b"bye");
+        client.expect_disconnect(ReasonCode::MalformedPacket);
+        watcher.expect_and_ack("will", b"bye");
+        let mut client = broker.connect(&connect_with_will(version, "with-will"));
+        client.send_bytes(&RawConnect::new(version, "with-will").encode());
+        client.expect_disconnect(ReasonCode::ProtocolError);
+        watcher.expect_and_ack("will", b"bye");
     }
-    watcher.expect_silence();
+    watcher.expect_nothing_pending();
 }
 
-fn a_will_is_published_when_the_id_is_taken_over() {
+fn will_is_published_on_takeover() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
         for clean_start in [true, false] {
-            let mut connect = lasting(version, "mortal", false);
-            connect.will = Some(will());
+            let mut connect = persistent_connect(version, "with-will", false);
+            connect.will = Some(default_will());
             let mut first = broker.connect(&connect);
-            let mut second = broker.connect(&lasting(version, "mortal", clean_start));
-            first.expect_end(ReasonCode::SessionTakenOver);
-            watcher.take_message("will", b"bye");
-            second.expect_silence();
+            let mut second = broker.connect(&persistent_connect(version, "with-will", clean_start));
+            first.expect_disconnect(ReasonCode::SessionTakenOver);
+            watcher.expect_and_ack("will", b"bye");
+            second.expect_nothing_pending();
         }
     }
-    watcher.expect_silence();
+    watcher.expect_nothing_pending();
 }
 
-fn a_goodbye_discards_the_will() {
+fn normal_disconnect_discards_will() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
-        broker.connect(&mortal(version, "mortal")).leave();
-        let mut connect = lasting(version, "mortal", false);
-        connect.will = Some(will());
-        broker.connect(&connect).leave();
-        // It has gone from the session too.
-        broker.connect(&lasting(version, "mortal", false)).vanish();
-        broker.client(version, "mortal").vanish();
-        if version.is_5() {
-            // With the reason code written out, and with properties behind it.
-            for goodbye in [&[0xe0, 1, 0][..], &[0xe0, 2, 0, 0]] {
+        broker
+            .connect(&connect_with_will(version, "with-will"))
+            .disconnect();
+        let mut connect = persistent_connect(version, "with-will", false);
+        connect.will = Some(default_will());
+        broker.connect(&connect).disconnect();
+        // The will is also removed from the persistent session.
+        broker
+            .connect(&persistent_connect(version, "with-will", false))
+            .close_without_disconnect();
+        broker
+            .client(version, "with-will")
+            .close_without_disconnect();
+        if version.is_v5() {
+            // The longer encodings of a normal DISCONNECT: with a reason code, and with empty
+            // properties.
+            for disconnect_bytes in [&[0xe0, 1, 0][..], &[0xe0, 2, 0, 0]] {
                 let mut client = broker.connect(&connect);
-                client.send_bytes(goodbye);
+                client.send_bytes(disconnect_bytes);
                 client.expect_closed();
             }
         }
     }
-    watcher.expect_silence();
+    watcher.expect_nothing_pending();
 }
 
-/// The client has left before it comes back, whichever of both the broker reads first.
-fn a_goodbye_that_is_read_late_discards_the_will() {
-    let broker = TestBroker::configured(|config| config.threads = 1);
-    let plane = &broker.plane;
-    let mut watcher = watcher(&broker);
+/// A DISCONNECT on the old connection and a CONNECT on the new one are readable at the same time.
+/// The will must be discarded whichever the broker reads first.
+fn reconnect_racing_disconnect_discards_will() {
+    let broker = TestBroker::with_config(|config| config.threads = 1);
+    let plane = &broker.control_plane;
+    let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
-        let mut leaving = broker.connect(&mortal(version, "mortal"));
-        let mut back = broker.socket(version);
-        // It is served, so the socket before it has been accepted.
+        let mut old_connection = broker.connect(&connect_with_will(version, "with-will"));
+        let mut new_connection = broker.open_socket(version);
+        // Once this client is connected, the broker has also accepted the earlier socket.
         let mut other = broker.client(version, "other");
-        let (proposals, stopped) = (plane.proposals(), plane.stop());
-        other.ask_for(1, &[("t", SubscriptionOptions::of_qos(QoS::AtMostOnce))]);
-        // From now on the broker waits for the cluster, and reads nothing.
+        let (proposals, stall_guard) = (plane.proposal_count(), plane.lock_state());
+        other.send_subscribe(1, &[("t", SubscriptionOptions::from_qos(QoS::AtMostOnce))]);
+        // The broker's only thread now blocks on the stalled control plane and reads no sockets.
         plane.wait_for_proposals(proposals + 1);
-        back.send(&Packet::Connect(Connect::new(version, "mortal")));
-        leaving.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
-        drop(stopped);
-        assert!(matches!(back.receive().packet(), Packet::ConnAck(_)));
-        watcher.expect_silence();
-        back.leave();
+        new_connection.send(&Packet::Connect(Connect::new(version, "with-will")));
+        old_connection.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+        drop(stall_guard);
+        assert!(matches!(
+            new_connection.receive().packet(),
+            Packet::ConnAck(_)
+        ));
+        watcher.expect_nothing_pending();
+        new_connection.disconnect();
     }
 }
 
-fn a_goodbye_with_another_reason_publishes_the_will() {
+fn disconnect_with_other_reason_publishes_will() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     for reason in [
         ReasonCode::DisconnectWithWill,
         ReasonCode::UnspecifiedError,
         ReasonCode::ProtocolError,
         ReasonCode::PacketTooLarge,
     ] {
-        let mut client = broker.connect(&mortal(Version::V5, "mortal"));
+        let mut client = broker.connect(&connect_with_will(Version::V5, "with-will"));
         client.send(&Packet::Disconnect(Disconnect::new(reason)));
         client.expect_closed();
-        watcher.take_message("will", b"bye");
+        watcher.expect_and_ack("will", b"bye");
     }
-    watcher.expect_silence();
+    watcher.expect_nothing_pending();
 }
 
-fn a_will_is_published_once() {
+fn will_is_published_once() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
-        let mut connect = lasting(version, "mortal", false);
-        connect.will = Some(will());
-        broker.connect(&connect).vanish();
-        watcher.take_message("will", b"bye");
-        // The session is there, and has no will any more.
-        broker.connect(&lasting(version, "mortal", false)).vanish();
-        broker.client(version, "mortal").vanish();
-        watcher.expect_silence();
+        let mut connect = persistent_connect(version, "with-will", false);
+        connect.will = Some(default_will());
+        broker.connect(&connect).close_without_disconnect();
+        watcher.expect_and_ack("will", b"bye");
+        // The session still exists but no longer has a will.
+        broker
+            .connect(&persistent_connect(version, "with-will", false))
+            .close_without_disconnect();
+        broker
+            .client(version, "with-will")
+            .close_without_disconnect();
+        watcher.expect_nothing_pending();
     }
 }
 
-fn without_a_will_none_is_published() {
+fn no_will_is_published_without_will_flag() {
     let broker = TestBroker::start();
     let mut watcher = broker.client(Version::V5, "watcher");
     watcher.subscribe_to("#", QoS::AtMostOnce);
     for version in [Version::V3_1, Version::V3_1_1] {
-        broker.client(version, "immortal").vanish();
-        let connect = ConnectBytes::new(version, "immortal");
-        let mut client = broker.socket(version);
-        client.send_bytes(&connect.bytes());
-        assert_eq!(client.receive().first, 0x20);
+        broker.client(version, "no-will").close_without_disconnect();
+        let connect = RawConnect::new(version, "no-will");
+        let mut client = broker.open_socket(version);
+        client.send_bytes(&connect.encode());
+        assert_eq!(client.receive().first_byte, 0x20);
         client.send_bytes(&[0xc1, 0]);
         client.expect_closed();
     }
-    watcher.expect_silence();
+    watcher.expect_nothing_pending();
 }
 
-fn a_will_is_retained_if_its_client_wants_it() {
+fn will_is_retained_only_if_requested() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
         for retain in [false, true] {
-            let mut connect = mortal(version, "mortal");
+            let mut connect = connect_with_will(version, "with-will");
             connect.will.as_mut().unwrap().retain = retain;
-            broker.connect(&connect).vanish();
-            let received = watcher.take_message("will", b"bye");
-            assert!(!received.publish().retain, "nobody asked for the flag");
-            let mut late = broker.client(version, "late");
-            late.subscribe_to("will", QoS::ExactlyOnce);
+            broker.connect(&connect).close_without_disconnect();
+            let received = watcher.expect_and_ack("will", b"bye");
+            assert!(
+                !received.as_publish().retain,
+                "RETAIN must be clear on a live delivery"
+            );
+            let mut late_subscriber = broker.client(version, "late");
+            late_subscriber.subscribe_to("will", QoS::ExactlyOnce);
             if retain {
-                let received = late.take_message("will", b"bye");
-                assert!(received.publish().retain);
+                let received = late_subscriber.expect_and_ack("will", b"bye");
+                assert!(received.as_publish().retain);
             }
-            late.expect_silence();
+            late_subscriber.expect_nothing_pending();
         }
-        // The next version begins without it.
-        let mut nothing = crate::support::message("will", QoS::AtMostOnce, b"");
-        nothing.retain = true;
-        watcher.send(&Packet::Publish(nothing));
+        // Delete the retained will before testing the next version.
+        let mut clear_retained = crate::support::message("will", QoS::AtMostOnce, b"");
+        clear_retained.retain = true;
+        watcher.send(&Packet::Publish(clear_retained));
         watcher.expect_message("will", b"");
     }
 }
 
-fn with_delay(id: &str, delay_s: u32, session_expiry_s: u32) -> Connect<'_> {
-    let mut connect = mortal(Version::V5, id);
+fn connect_with_delayed_will(id: &str, delay_s: u32, session_expiry_s: u32) -> Connect<'_> {
+    let mut connect = connect_with_will(Version::V5, id);
     connect.clean_start = false;
     connect.session_expiry_s = Some(session_expiry_s);
     connect.will.as_mut().unwrap().delay_s = delay_s;
     connect
 }
 
-fn expect_after_a_second(watcher: &mut Client, since: Instant) {
-    watcher.take_message("will", b"bye");
+fn expect_will_after_one_second(watcher: &mut Client, since: Instant) {
+    watcher.expect_and_ack("will", b"bye");
     let waited = since.elapsed();
-    assert!(waited >= Duration::from_millis(990), "after {waited:?}");
+    assert!(
+        waited >= Duration::from_millis(990),
+        "will published too early, after {waited:?}"
+    );
 }
 
-fn a_will_waits_for_its_delay() {
+fn will_waits_for_delay_interval() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     let since = Instant::now();
-    broker.connect(&with_delay("mortal", 1, 60)).vanish();
-    expect_after_a_second(&mut watcher, since);
-    // The session is still there.
-    let mut client = broker.socket(Version::V5);
-    let connack = client.connect(&lasting(Version::V5, "mortal", false));
+    broker
+        .connect(&connect_with_delayed_will("with-will", 1, 60))
+        .close_without_disconnect();
+    expect_will_after_one_second(&mut watcher, since);
+    // The session outlives the will delay.
+    let mut client = broker.open_socket(Version::V5);
+    let connack = client.connect(&persistent_connect(Version::V5, "with-will", false));
     assert_eq!(connack.body[0], 1);
 }
 
-fn a_will_does_not_wait_for_longer_than_its_session() {
+fn delayed_will_is_published_when_session_ends() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
-    // The session ends with its connection, and by a clean start.
-    broker.connect(&with_delay("mortal", 60, 0)).vanish();
-    watcher.take_message("will", b"bye");
-    broker.connect(&with_delay("mortal", 60, 60)).vanish();
-    watcher.expect_silence();
-    drop(broker.client(Version::V5, "mortal"));
-    watcher.take_message("will", b"bye");
-    // And when it expires.
+    let mut watcher = watch_wills(&broker);
+    // The session ends first with its connection (expiry 0), then through a clean start.
+    broker
+        .connect(&connect_with_delayed_will("with-will", 60, 0))
+        .close_without_disconnect();
+    watcher.expect_and_ack("will", b"bye");
+    broker
+        .connect(&connect_with_delayed_will("with-will", 60, 60))
+        .close_without_disconnect();
+    watcher.expect_nothing_pending();
+    drop(broker.client(Version::V5, "with-will"));
+    watcher.expect_and_ack("will", b"bye");
+    // Finally, the session ends by expiring.
     let since = Instant::now();
-    broker.connect(&with_delay("mortal", 60, 1)).vanish();
-    expect_after_a_second(&mut watcher, since);
-    let mut client = broker.socket(Version::V5);
-    let connack = client.connect(&lasting(Version::V5, "mortal", false));
+    broker
+        .connect(&connect_with_delayed_will("with-will", 60, 1))
+        .close_without_disconnect();
+    expect_will_after_one_second(&mut watcher, since);
+    let mut client = broker.open_socket(Version::V5);
+    let connack = client.connect(&persistent_connect(Version::V5, "with-will", false));
     assert_eq!(connack.body[0], 0);
 }
 
-fn whoever_comes_back_in_time_has_no_will_published() {
+fn reconnect_within_delay_cancels_will() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     broker
-        .connect(&with_delay("mortal", SHORT_TIMEOUT_S, 60))
-        .vanish();
-    let mut back = broker.connect(&lasting(Version::V5, "mortal", false));
-    // And one that took over from its own connection.
-    let mut first = broker.connect(&with_delay("other", SHORT_TIMEOUT_S, 60));
-    let mut second = broker.connect(&lasting(Version::V5, "other", false));
-    first.expect_end(ReasonCode::SessionTakenOver);
+        .connect(&connect_with_delayed_will("with-will", SHORT_TIMEOUT_S, 60))
+        .close_without_disconnect();
+    let mut new_connection = broker.connect(&persistent_connect(Version::V5, "with-will", false));
+    // A takeover that resumes the session also cancels the delayed will.
+    let mut first = broker.connect(&connect_with_delayed_will("other", SHORT_TIMEOUT_S, 60));
+    let mut second = broker.connect(&persistent_connect(Version::V5, "other", false));
+    first.expect_disconnect(ReasonCode::SessionTakenOver);
     sleep(SHORT_TIMEOUT + Duration::from_millis(500));
-    back.expect_silence();
-    second.expect_silence();
-    watcher.expect_silence();
-    // The new connections have no will of their own.
-    back.vanish();
-    second.vanish();
-    for id in ["mortal", "other"] {
-        // Whatever was due later is due when the session ends.
-        broker.client(Version::V5, id).leave();
+    new_connection.expect_nothing_pending();
+    second.expect_nothing_pending();
+    watcher.expect_nothing_pending();
+    // The new connections did not set a will.
+    new_connection.close_without_disconnect();
+    second.close_without_disconnect();
+    for id in ["with-will", "other"] {
+        // Ending the session would publish any will that is still pending.
+        broker.client(Version::V5, id).disconnect();
     }
-    watcher.expect_silence();
+    watcher.expect_nothing_pending();
 }
 
-fn the_user_properties_of_a_will_keep_their_order() {
+fn will_user_properties_keep_their_order() {
     let broker = TestBroker::start();
-    let mut watcher = watcher(&broker);
+    let mut watcher = watch_wills(&broker);
     let pairs = [("b", "1"), ("a", "2"), ("b", "3"), ("", ""), ("b", "1")];
-    let block = pairs.map(|(key, value)| user_property(key, value)).concat();
-    // Other properties stand between them.
-    let between = join(&[
-        &block,
+    let property_bytes = pairs.map(|(key, value)| user_property(key, value)).concat();
+    // Put another property (Content Type) between the user properties.
+    let mixed_properties = join(&[
+        &property_bytes,
         &[0x03],
-        &counted("type"),
+        &length_prefixed("type"),
         &user_property("z", "last"),
     ]);
-    let connect = ConnectBytes::new(Version::V5, "mortal").flags(0b0000_0110);
-    let connect = connect.will_properties(&between);
-    let connect = connect.field(&join(&[&counted("will"), &counted("bye")]));
-    let mut client = broker.socket(Version::V5);
-    client.send_bytes(&connect.bytes());
-    assert_eq!(client.receive().first, 0x20);
-    client.vanish();
+    let connect = RawConnect::new(Version::V5, "with-will").flags(0b0000_0110);
+    let connect = connect.will_properties(&mixed_properties);
+    let connect =
+        connect.payload_field(&join(&[&length_prefixed("will"), &length_prefixed("bye")]));
+    let mut client = broker.open_socket(Version::V5);
+    client.send_bytes(&connect.encode());
+    assert_eq!(client.receive().first_byte, 0x20);
+    client.close_without_disconnect();
     let received = watcher.expect_message("will", b"bye");
-    let properties = received.publish().properties;
-    let found: Vec<_> = properties.user_properties.iter().collect();
-    assert_eq!(found[..5], pairs);
-    assert_eq!(found[5..], [("z", "last")]);
+    let properties = received.as_publish().properties;
+    let actual: Vec<_> = properties.user_properties.iter().collect();
+    assert_eq!(actual[..5], pairs);
+    assert_eq!(actual[5..], [("z", "last")]);
     assert_eq!(properties.content_type, Some("type"));
 }

@@ -1,4 +1,5 @@
-//! What strangers, and many, may do.
+//! Tests of a QUIC listener's resource limits: the first-packet timeout, connection and stream
+//! counts, rates and output buffering.
 
 use std::io::Read;
 use std::num::NonZeroU32;
@@ -11,41 +12,42 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
-use super::Quic;
+use super::QuicFixture;
 use crate::support::{Client, SHORT_TIMEOUT, message, wait_until};
 
 #[test]
-fn who_says_nothing_is_not_waited_for() {
+fn connection_without_connect_times_out() {
     let timeout = SHORT_TIMEOUT;
-    let quic = Quic::with(|listener| listener.first_packet_timeout = timeout);
-    let began = Instant::now();
-    // No stream at all; one with nothing on it; the beginning of a CONNECT.
-    let silent = quic.open();
-    let idle = quic.open();
-    let mut nothing = idle.on_new_stream(Version::V5);
-    nothing.send_bytes(&[]);
-    let stalled = quic.open();
-    let mut begun = stalled.on_new_stream(Version::V5);
-    begun.send_bytes(&[0x10, 20, 0, 4]);
+    let fixture =
+        QuicFixture::with_listener_config(|listener| listener.first_packet_timeout = timeout);
+    let start = Instant::now();
+    // Three connections: without a stream, with an empty stream, and with a partial CONNECT.
+    let silent = fixture.open();
+    let idle = fixture.open();
+    let mut empty_stream = idle.client_on_new_stream(Version::V5);
+    empty_stream.send_bytes(&[]);
+    let stalled = fixture.open();
+    let mut partial_stream = stalled.client_on_new_stream(Version::V5);
+    partial_stream.send_bytes(&[0x10, 20, 0, 4]);
     for connection in [silent, idle, stalled] {
         connection.wait_closed();
-        assert!(began.elapsed() >= timeout);
+        assert!(start.elapsed() >= timeout);
     }
-    wait_until(|| quic.connections() == 0);
-    // A client that is in has all the time that it wants.
-    let (_connection, mut client) = quic.client(Version::V5, "quiet");
+    wait_until(|| fixture.connection_count() == 0);
+    // The timeout does not apply after CONNECT.
+    let (_connection, mut client) = fixture.client(Version::V5, "quiet");
     std::thread::sleep(timeout + Duration::from_millis(500));
-    client.expect_silence();
+    client.expect_nothing_pending();
 }
 
 #[test]
-fn many_who_say_nothing_keep_nobody_out() {
-    let quic = Quic::start();
-    // So many that those who come later have to show their address.
-    let silent: Vec<_> = (0..100).map(|_| quic.open()).collect();
-    let (_connection, mut talking) = quic.client(Version::V5, "talking");
-    talking.expect_silence();
-    assert_eq!(quic.connections(), 1);
+fn idle_connections_do_not_block_new_clients() {
+    let fixture = QuicFixture::start();
+    // Enough to make the listener require address validation (QUIC Retry) from later clients.
+    let silent: Vec<_> = (0..100).map(|_| fixture.open()).collect();
+    let (_connection, mut client) = fixture.client(Version::V5, "active");
+    client.expect_nothing_pending();
+    assert_eq!(fixture.connection_count(), 1);
     // Each close waits out the QUIC draining period.
     std::thread::scope(|scope| {
         for connection in silent {
@@ -55,84 +57,88 @@ fn many_who_say_nothing_keep_nobody_out() {
 }
 
 #[test]
-fn a_listener_has_so_many_connections_and_no_more() {
-    let quic = Quic::with(|listener| listener.max_connections = 2);
-    let one = quic.client(Version::V5, "one");
-    let two = quic.client(Version::V5, "two");
-    let refusal = quic.try_open(&["mqtt"], TransportConfig::default());
-    let refusal = refusal.err().expect("a third was let in");
+fn max_connections_is_enforced() {
+    let fixture = QuicFixture::with_listener_config(|listener| listener.max_connections = 2);
+    let first = fixture.client(Version::V5, "one");
+    let second = fixture.client(Version::V5, "two");
+    let refusal = fixture.try_open(&["mqtt"], TransportConfig::default());
+    let refusal = refusal.err().expect("third connection should be refused");
     assert!(refusal.contains("refused"), "{refusal}");
-    drop(two);
-    // The broker sees in its own time that one has gone.
+    drop(second);
+    // The broker notices the closed connection asynchronously.
     let deadline = Instant::now() + Duration::from_secs(20);
     let third = loop {
-        match quic.try_open(&["mqtt"], TransportConfig::default()) {
+        match fixture.try_open(&["mqtt"], TransportConfig::default()) {
             Ok(third) => break third,
             Err(refusal) => assert!(Instant::now() < deadline, "{refusal}"),
         }
     };
     third
         .connect(&Connect::new(Version::V5, "three"))
-        .expect_silence();
-    drop(one);
+        .expect_nothing_pending();
+    drop(first);
 }
 
 #[test]
-fn connections_come_as_fast_as_they_may() {
-    let quic = Quic::with(|listener| listener.max_connect_rate = NonZeroU32::new(10));
-    let began = Instant::now();
+fn connect_rate_is_limited() {
+    let fixture = QuicFixture::with_listener_config(|listener| {
+        listener.max_connect_rate = NonZeroU32::new(10);
+    });
+    let start = Instant::now();
     for number in 0..25 {
-        quic.client(Version::V5, &format!("client-{number}"));
+        fixture.client(Version::V5, &format!("client-{number}"));
     }
-    assert!(began.elapsed() >= Duration::from_millis(1400));
+    assert!(start.elapsed() >= Duration::from_millis(1400));
 }
 
 #[test]
-fn messages_come_as_fast_as_they_may() {
-    let quic = Quic::with(|listener| listener.max_messages_rate = NonZeroU32::new(50));
-    let (connection, mut control) = quic.client(Version::V5, "eager");
-    let mut data = connection.on_new_stream(Version::V5);
-    let began = Instant::now();
+fn message_rate_limit_spans_all_streams() {
+    let fixture = QuicFixture::with_listener_config(|listener| {
+        listener.max_messages_rate = NonZeroU32::new(50);
+    });
+    let (connection, mut control) = fixture.client(Version::V5, "eager");
+    let mut data = connection.client_on_new_stream(Version::V5);
+    let start = Instant::now();
     for _ in 0..60 {
         control.publish(&message("a", QoS::AtLeastOnce, b"x"));
         data.publish(&message("a", QoS::AtLeastOnce, b"x"));
     }
     assert!(
-        began.elapsed() >= Duration::from_millis(1300),
+        start.elapsed() >= Duration::from_millis(1300),
         "{:?}",
-        began.elapsed()
+        start.elapsed()
     );
 }
 
 #[test]
-fn there_are_so_many_streams_and_no_more() {
-    let quic = Quic::start();
-    let (connection, mut control) = quic.client(Version::V5, "many");
-    let mut streams: Vec<_> = (0..63).map(|_| connection.stream()).collect();
-    assert!(connection.try_stream().is_none());
-    // Some that are over make room for others; that is not said for each.
-    for over in streams.drain(..16) {
-        over.finish();
+fn concurrent_streams_are_limited() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "many");
+    let mut streams: Vec<_> = (0..63).map(|_| connection.open_stream()).collect();
+    assert!(connection.try_open_stream().is_none());
+    // Finishing streams allows new ones. Stream credit is returned in batches, so finish several.
+    for stream in streams.drain(..16) {
+        stream.finish();
     }
     connection
-        .on_new_stream(Version::V5)
+        .client_on_new_stream(Version::V5)
         .publish(&message("a", QoS::AtLeastOnce, b"x"));
-    control.expect_silence();
+    control.expect_nothing_pending();
 }
 
 #[test]
-fn who_opens_streams_and_never_reads_costs_little() {
-    let quic = Quic::start();
+fn output_for_unread_streams_is_bounded() {
+    let fixture = QuicFixture::start();
     let mut transport = TransportConfig::default();
     transport.stream_receive_window(VarInt::from_u32(16 * 1024));
-    let connection = quic.try_open(&["mqtt"], transport).unwrap();
-    let mut control = connection.connect(&Connect::new(Version::V5, "deaf"));
-    let streams: Vec<_> = (0..30).map(|_| connection.stream()).collect();
+    let connection = fixture.try_open(&["mqtt"], transport).unwrap();
+    let mut control = connection.connect(&Connect::new(Version::V5, "stalled"));
+    let streams: Vec<_> = (0..30).map(|_| connection.open_stream()).collect();
     for (number, stream) in streams.iter().enumerate() {
-        let mut data = Client::over(Box::new(stream.clone()), Version::V5);
+        let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
         data.subscribe_to(&format!("topic/{number}"), QoS::AtMostOnce);
     }
-    let (_other, mut publisher) = quic.client(Version::V5, "publisher");
+    let (_other, mut publisher) = fixture.client(Version::V5, "publisher");
     let payload = [7; 20_000];
     for _ in 0..100 {
         for number in 0..streams.len() {
@@ -140,26 +146,26 @@ fn who_opens_streams_and_never_reads_costs_little() {
             publisher.publish(&message(&topic, QoS::AtLeastOnce, &payload));
         }
     }
-    // It reads after all: what it gets is what was held for it.
-    let held = Arc::new(AtomicUsize::new(0));
+    // Now read everything, to measure how much the broker had buffered.
+    let buffered_bytes = Arc::new(AtomicUsize::new(0));
     let readers: Vec<_> = streams
         .into_iter()
         .map(|mut stream| {
-            let held = Arc::clone(&held);
+            let buffered_bytes = Arc::clone(&buffered_bytes);
             std::thread::spawn(move || {
                 let mut buffer = [0; 10_000];
-                while let Ok(read @ 1..) = stream.read(&mut buffer) {
-                    held.fetch_add(read, Ordering::Relaxed);
+                while let Ok(len @ 1..) = stream.read(&mut buffer) {
+                    buffered_bytes.fetch_add(len, Ordering::Relaxed);
                 }
             })
         })
         .collect();
     loop {
-        // An answer comes after all that is on its way.
-        let before = held.load(Ordering::Relaxed);
-        control.expect_silence();
-        control.expect_silence();
-        if before > 0 && held.load(Ordering::Relaxed) == before {
+        // Stop once no more data arrives during two ping round trips.
+        let before = buffered_bytes.load(Ordering::Relaxed);
+        control.expect_nothing_pending();
+        control.expect_nothing_pending();
+        if before > 0 && buffered_bytes.load(Ordering::Relaxed) == before {
             break;
         }
     }
@@ -167,6 +173,9 @@ fn who_opens_streams_and_never_reads_costs_little() {
     for reader in readers {
         reader.join().unwrap();
     }
-    let held = held.load(Ordering::Relaxed);
-    assert!(held < 10_000_000, "{held} bytes of 60 million");
+    let buffered_bytes = buffered_bytes.load(Ordering::Relaxed);
+    assert!(
+        buffered_bytes < 10_000_000,
+        "broker buffered {buffered_bytes} of the 60 million bytes published"
+    );
 }

@@ -1,10 +1,19 @@
-//! MQTT over QUIC, with a client of quinn's.
+//! Tests of MQTT over QUIC, using a quinn client.
+//!
+//! A client's first stream is its control stream, which carries CONNECT. Further streams are data
+//! streams, which carry publishes and subscriptions.
+//!
+//! - `single_stream`: clients that use only the control stream, and the TLS handshake.
+//! - `multi_stream`: clients that also use data streams.
+//! - `closing`: closing connections and streams.
+//! - `limits`: timeouts, and limits on connections, streams, rates and memory.
+//! - `protocol_errors`: packets that are invalid on a data stream.
 
-mod endings;
+mod closing;
 mod limits;
-mod many_streams;
-mod misuse;
-mod one_stream;
+mod multi_stream;
+mod protocol_errors;
+mod single_stream;
 
 use std::sync::atomic::Ordering;
 
@@ -13,35 +22,38 @@ use quorate_broker::{ListenerConfig, ListenerTransport, TlsVersion};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Authority, Client, QuicClient, TestBroker, listener};
+use crate::support::{Client, QuicClient, TestBroker, TestCa, listener};
 
-/// A broker with a QUIC listener and one for TCP, and who vouches for it.
-struct Quic {
-    authority: Authority,
+/// A broker with a QUIC listener and a TCP listener, and the CA that issued its certificate.
+struct QuicFixture {
+    ca: TestCa,
     broker: TestBroker,
 }
 
-impl Quic {
+impl QuicFixture {
     fn start() -> Self {
-        Self::with(|_| {})
+        Self::with_listener_config(|_| {})
     }
 
-    fn with(change: impl FnOnce(&mut ListenerConfig)) -> Self {
-        let authority = Authority::make();
-        let mut tls = authority.server();
+    fn with_listener_config(configure: impl FnOnce(&mut ListenerConfig)) -> Self {
+        let ca = TestCa::generate();
+        let mut tls = ca.server_config();
         tls.min_version = TlsVersion::V1_3;
-        let mut quic = listener(ListenerTransport::Quic { tls });
-        change(&mut quic);
+        let mut quic_listener = listener(ListenerTransport::Quic { tls });
+        configure(&mut quic_listener);
         Self {
-            broker: TestBroker::on(vec![quic, listener(ListenerTransport::TCP)]),
-            authority,
+            broker: TestBroker::with_listeners(vec![
+                quic_listener,
+                listener(ListenerTransport::TCP),
+            ]),
+            ca,
         }
     }
 
     fn try_open(&self, alpn: &[&str], transport: TransportConfig) -> Result<QuicClient, String> {
         let tls = self
-            .authority
-            .client_with(&[&rustls::version::TLS13], None, alpn);
+            .ca
+            .client_config_with(&[&rustls::version::TLS13], None, alpn);
         QuicClient::open(self.broker.address, &tls, transport)
     }
 
@@ -50,22 +62,22 @@ impl Quic {
             .unwrap()
     }
 
-    /// A connection with its control stream, let in.
+    /// Connects an MQTT client. Returns the QUIC connection and its control stream.
     fn client(&self, version: Version, id: &str) -> (QuicClient, Client) {
-        let quic = self.open();
-        let control = quic.connect(&Connect::new(version, id));
-        (quic, control)
+        let connection = self.open();
+        let control = connection.connect(&Connect::new(version, id));
+        (connection, control)
     }
 
-    /// Somebody else.
-    fn over_tcp(&self, id: &str) -> Client {
+    /// Connects an MQTT 5 client through the TCP listener.
+    fn tcp_client(&self, id: &str) -> Client {
         let address = self.broker.broker().addresses()[1];
         let mut client = Client::open(address, Version::V5);
         client.connect(&Connect::new(Version::V5, id));
         client
     }
 
-    fn connections(&self) -> usize {
+    fn connection_count(&self) -> usize {
         let metrics = self.broker.broker().metrics();
         metrics.connections.load(Ordering::Relaxed)
     }

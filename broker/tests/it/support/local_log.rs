@@ -1,4 +1,6 @@
-//! A message log of one shard in memory.
+//! An in-memory, single-shard message log that stores messages for persistent sessions in tests.
+//!
+//! Writes commit immediately. A read that finds no messages waits for the next write.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -19,27 +21,29 @@ pub(crate) struct LocalLog(Mutex<State>);
 #[derive(Default)]
 struct State {
     shard: ShardState,
+    /// Sequence number of the last write request.
     sequence: u64,
+    /// Whether reads wait for the next write even if there are messages to return.
     is_stalled: bool,
-    /// How many messages of QoS 2 were released.
-    released: usize,
-    messages: Vec<Kept>,
-    /// Who waits for what comes next.
-    waiting: Vec<(LogRead, ReadCallback)>,
-    /// Members of the group have got these.
-    done: BTreeSet<Offset>,
+    /// Number of QoS 2 packet IDs released so far.
+    released_id_count: usize,
+    messages: Vec<StoredMessage>,
+    /// Reads that wait for the next write.
+    pending_reads: Vec<(LogRead, ReadCallback)>,
+    /// Offsets that members of the shared subscription group have acknowledged.
+    acked: BTreeSet<Offset>,
 }
 
-struct Kept {
-    number: Offset,
-    view: Revision,
+struct StoredMessage {
+    offset: Offset,
+    view_revision: Revision,
     topic: String,
-    rest: Vec<u8>,
+    body: Vec<u8>,
 }
 
 impl LocalLog {
-    pub(crate) fn end(&self) -> Offset {
-        self.0.lock().unwrap().shard.next_message()
+    pub(crate) fn next_offset(&self) -> Offset {
+        self.0.lock().unwrap().shard.next_offset()
     }
 
     /// Leaves all reads unanswered until the next write.
@@ -47,68 +51,72 @@ impl LocalLog {
         self.0.lock().unwrap().is_stalled = true;
     }
 
-    pub(crate) fn pending_reads(&self) -> usize {
-        self.0.lock().unwrap().waiting.len()
+    pub(crate) fn pending_read_count(&self) -> usize {
+        self.0.lock().unwrap().pending_reads.len()
     }
 
-    pub(crate) fn released(&self) -> usize {
-        self.0.lock().unwrap().released
+    pub(crate) fn released_id_count(&self) -> usize {
+        self.0.lock().unwrap().released_id_count
     }
 
     pub(crate) fn write(&self, commands: Vec<Command>, done: ProposalCallback) {
-        let (decided, answers) = self.0.lock().unwrap().write(commands);
-        done(Ok(decided));
-        for (portion, done) in answers {
-            done(Ok(portion));
+        let (committed, completed_reads) = self.0.lock().unwrap().write(commands);
+        done(Ok(committed));
+        for (batch, done) in completed_reads {
+            done(Ok(batch));
         }
     }
 
-    /// The messages that no member has or has had, for a group that has been there from the start.
-    pub(crate) fn take_for_group(&self, wish: &GroupFetch, done: AssignmentCallback) {
+    /// Assigns the matching messages that are neither acknowledged nor in flight to a shared
+    /// subscription group. Assumes a single group that has existed since the log was empty.
+    pub(crate) fn fetch_for_group(&self, request: &GroupFetch, done: AssignmentCallback) {
         let mut state = self.0.lock().unwrap();
-        state.done.extend(&wish.done);
-        let mut portion = MessageBatchWriter::default();
-        for kept in &state.messages {
-            let topic = TopicName::new(kept.topic.as_str()).unwrap();
-            let is_free = !state.done.contains(&kept.number) && !wish.held.contains(&kept.number);
-            if is_free && wish.room > 0 && wish.group.matches(&topic) {
-                portion.add(&kept.found());
+        state.acked.extend(&request.acked);
+        let mut batch = MessageBatchWriter::default();
+        for stored in &state.messages {
+            let topic = TopicName::new(stored.topic.as_str()).unwrap();
+            let is_unassigned = !state.acked.contains(&stored.offset)
+                && !request.in_flight.contains(&stored.offset);
+            if is_unassigned && request.capacity > 0 && request.group.matches(&topic) {
+                batch.add(&stored.as_fetched());
             }
         }
-        let dealt = Assignment {
-            dealer: 1,
-            noted: Offset::default(),
-            is_again: false,
-            portion: portion.finish(state.shard.next_message()),
+        let assignment = Assignment {
+            leader_term: 1,
+            committed: Offset::default(),
+            is_redelivery: false,
+            batch: batch.finish(state.shard.next_offset()),
         };
         drop(state);
-        done(Ok(Some(dealt)));
+        done(Ok(Some(assignment)));
     }
 
     pub(crate) fn read(&self, read: LogRead, done: ReadCallback) {
         let mut state = self.0.lock().unwrap();
-        let portion = state.portion(&read);
-        if (state.is_stalled || portion.is_empty()) && read.from != LogRead::END {
-            return state.waiting.push((read, done));
+        let batch = state.read_batch(&read);
+        if (state.is_stalled || batch.is_empty()) && read.from != LogRead::END {
+            return state.pending_reads.push((read, done));
         }
         drop(state);
-        done(Ok(portion));
+        done(Ok(batch));
     }
 }
 
-impl Kept {
-    fn found(&self) -> FetchedMessage<'_> {
+impl StoredMessage {
+    fn as_fetched(&self) -> FetchedMessage<'_> {
         FetchedMessage {
-            number: self.number,
-            view: self.view,
+            offset: self.offset,
+            view_revision: self.view_revision,
             time: Timestamp::new(1_000),
             topic: &self.topic,
-            rest: &self.rest,
+            body: &self.body,
         }
     }
 }
 
 impl State {
+    /// Applies `commands`. Also returns the pending reads with their results, for the caller to
+    /// complete after releasing the lock.
     fn write(&mut self, commands: Vec<Command>) -> (Committed, Vec<(MessageBatch, ReadCallback)>) {
         self.sequence += 1;
         self.is_stalled = false;
@@ -126,41 +134,48 @@ impl State {
         let revision = self.shard.revision().next();
         let entry = wire::encode_batch(&batch);
         let applied = self.shard.apply(revision, &batch, &entry);
-        let mut number = applied.first;
+        let mut offset = applied.first_offset;
         for command in &commands {
-            let (view, messages) = match command {
-                Command::KeepMessages { view, messages } => (view, messages),
+            let (view_revision, messages) = match command {
+                Command::Append {
+                    view_revision,
+                    messages,
+                } => (view_revision, messages),
                 Command::ReleaseIds { ids } => {
-                    self.released += ids.len();
+                    self.released_id_count += ids.len();
                     continue;
                 }
                 _ => continue,
             };
             for message in read_messages(messages).flatten() {
-                if !applied.void.contains(&number) {
-                    self.messages.push(Kept {
-                        number,
-                        view: *view,
+                if !applied.discarded.contains(&offset) {
+                    self.messages.push(StoredMessage {
+                        offset,
+                        view_revision: *view_revision,
                         topic: message.topic.to_owned(),
-                        rest: message.rest.to_owned(),
+                        body: message.body.to_owned(),
                     });
                 }
-                number = number.next();
+                offset = offset.next();
             }
         }
         let outcome = applied.outcomes.into_iter().next().unwrap();
         let replies = outcome.unwrap().replies;
-        let waiting = std::mem::take(&mut self.waiting).into_iter();
-        let answers = waiting.map(|(read, done)| (self.portion(&read), done));
-        let answers = answers.collect();
-        (Committed { revision, replies }, answers)
+        let pending_reads = std::mem::take(&mut self.pending_reads).into_iter();
+        let completed_reads = pending_reads.map(|(read, done)| (self.read_batch(&read), done));
+        let completed_reads = completed_reads.collect();
+        (Committed { revision, replies }, completed_reads)
     }
 
-    fn portion(&self, read: &LogRead) -> MessageBatch {
-        let mut portion = MessageBatchWriter::default();
-        for kept in self.messages.iter().filter(|it| it.number >= read.from) {
-            portion.add(&kept.found());
+    fn read_batch(&self, read: &LogRead) -> MessageBatch {
+        let mut batch = MessageBatchWriter::default();
+        for stored in self
+            .messages
+            .iter()
+            .filter(|stored| stored.offset >= read.from)
+        {
+            batch.add(&stored.as_fetched());
         }
-        portion.finish(self.shard.next_message())
+        batch.finish(self.shard.next_offset())
     }
 }

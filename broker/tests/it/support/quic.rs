@@ -1,4 +1,4 @@
-//! A client's end of a QUIC connection.
+//! A blocking QUIC test client built on quinn, whose streams implement `Read` and `Write`.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -14,17 +14,18 @@ use tokio::sync::oneshot;
 
 use super::Client;
 
-/// Far longer than anything takes here.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Limit on every blocking operation. Only a failing test reaches it.
+const IO_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct QuicClient {
     pub(crate) connection: Connection,
     endpoint: Endpoint,
     runtime: Handle,
-    /// The thread that drives the connection goes when it is dropped.
-    driver: Option<oneshot::Sender<()>>,
+    /// Dropping this sender stops the thread that drives the connection.
+    driver_stop: Option<oneshot::Sender<()>>,
 }
 
+/// A bidirectional stream. Clones share it, so a test can close a stream that a `Client` owns.
 #[derive(Clone)]
 pub(crate) struct QuicStream {
     send: Arc<Mutex<SendStream>>,
@@ -33,7 +34,7 @@ pub(crate) struct QuicStream {
 }
 
 impl QuicClient {
-    /// The error is why the connection did not come about.
+    /// Performs the QUIC handshake. On failure, returns the connection error as a string.
     pub(crate) fn open(
         address: SocketAddr,
         tls: &Arc<rustls::ClientConfig>,
@@ -41,38 +42,40 @@ impl QuicClient {
     ) -> Result<Self, String> {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let handle = runtime.handle().clone();
-        let (driver, end) = oneshot::channel::<()>();
-        std::thread::spawn(move || runtime.block_on(end));
+        let (driver_stop, stopped) = oneshot::channel::<()>();
+        std::thread::spawn(move || runtime.block_on(stopped));
         let crypto = QuicClientConfig::try_from(Arc::clone(tls)).unwrap();
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(Arc::new(transport));
         let endpoint = {
-            let _inside = handle.enter();
+            let _runtime_guard = handle.enter();
             Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap()
         };
         let connecting = async {
             let connecting = endpoint.connect_with(config, address, "127.0.0.1");
             connecting.unwrap().await
         };
-        let connection = within(&handle, connecting).map_err(|error| error.to_string())?;
+        let connection =
+            block_on_with_timeout(&handle, connecting).map_err(|error| error.to_string())?;
         Ok(Self {
             connection,
             endpoint,
             runtime: handle,
-            driver: Some(driver),
+            driver_stop: Some(driver_stop),
         })
     }
 
-    pub(crate) fn stream(&self) -> QuicStream {
-        self.open_stream(PATIENCE).expect("a stream")
+    pub(crate) fn open_stream(&self) -> QuicStream {
+        self.open_stream_within(IO_TIMEOUT)
+            .expect("timed out opening a stream")
     }
 
-    /// None if the broker allows no more.
-    pub(crate) fn try_stream(&self) -> Option<QuicStream> {
-        self.open_stream(PATIENCE / 40)
+    /// Returns `None` if the broker's stream limit is reached.
+    pub(crate) fn try_open_stream(&self) -> Option<QuicStream> {
+        self.open_stream_within(IO_TIMEOUT / 40)
     }
 
-    fn open_stream(&self, timeout: Duration) -> Option<QuicStream> {
+    fn open_stream_within(&self, timeout: Duration) -> Option<QuicStream> {
         let opening = async { tokio::time::timeout(timeout, self.connection.open_bi()).await };
         let (send, recv) = self.runtime.block_on(opening).ok()?.unwrap();
         Some(QuicStream {
@@ -82,39 +85,40 @@ impl QuicClient {
         })
     }
 
-    /// The control stream, over which the client has been let in.
+    /// Opens the control stream, sends CONNECT on it and expects it to be accepted.
     pub(crate) fn connect(&self, connect: &Connect<'_>) -> Client {
-        let mut client = self.on_new_stream(connect.version);
+        let mut client = self.client_on_new_stream(connect.version);
         client.connect(connect);
         client
     }
 
-    pub(crate) fn on_new_stream(&self, version: Version) -> Client {
-        Client::over(Box::new(self.stream()), version)
+    pub(crate) fn client_on_new_stream(&self, version: Version) -> Client {
+        Client::from_stream(Box::new(self.open_stream()), version)
     }
 
+    /// Waits until the connection is closed and returns the reason.
     pub(crate) fn wait_closed(&self) -> String {
-        within(&self.runtime, async {
+        block_on_with_timeout(&self.runtime, async {
             self.connection.closed().await.to_string()
         })
     }
 
-    /// Stops existing, without a word to the broker.
-    pub(crate) fn vanish(mut self) {
-        // Nothing leaves without its driver.
-        drop(self.driver.take());
+    /// Abandons the connection without sending a QUIC CONNECTION_CLOSE.
+    pub(crate) fn abandon(mut self) {
+        // Once the driver has stopped, nothing more is transmitted.
+        drop(self.driver_stop.take());
     }
 }
 
 impl Drop for QuicClient {
     fn drop(&mut self) {
-        if let Some(driver) = self.driver.take() {
+        if let Some(driver_stop) = self.driver_stop.take() {
             self.connection.close(VarInt::from_u32(0), b"");
             let endpoint = self.endpoint.clone();
             let idle =
-                async move { tokio::time::timeout(PATIENCE / 20, endpoint.wait_idle()).await };
+                async move { tokio::time::timeout(IO_TIMEOUT / 20, endpoint.wait_idle()).await };
             let _ = self.runtime.block_on(idle);
-            drop(driver);
+            drop(driver_stop);
         }
     }
 }
@@ -132,7 +136,7 @@ impl QuicStream {
             .unwrap();
     }
 
-    /// Reads nothing more.
+    /// Stops reading and sends STOP_SENDING.
     pub(crate) fn stop(&self) {
         self.recv.lock().unwrap().stop(VarInt::from_u32(7)).unwrap();
     }
@@ -141,8 +145,8 @@ impl QuicStream {
 impl Read for QuicStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut recv = self.recv.lock().unwrap();
-        match within(&self.runtime, recv.read(buffer)) {
-            Ok(read) => Ok(read.unwrap_or(0)),
+        match block_on_with_timeout(&self.runtime, recv.read(buffer)) {
+            Ok(len) => Ok(len.unwrap_or(0)),
             Err(error) => Err(io::Error::new(io::ErrorKind::ConnectionReset, error)),
         }
     }
@@ -151,7 +155,7 @@ impl Read for QuicStream {
 impl Write for QuicStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut send = self.send.lock().unwrap();
-        Ok(within(&self.runtime, send.write(bytes))?)
+        Ok(block_on_with_timeout(&self.runtime, send.write(bytes))?)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -159,7 +163,9 @@ impl Write for QuicStream {
     }
 }
 
-fn within<T>(runtime: &Handle, what: impl Future<Output = T>) -> T {
-    let patient = async { tokio::time::timeout(PATIENCE, what).await };
-    runtime.block_on(patient).expect("nothing came")
+fn block_on_with_timeout<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
+    let with_timeout = async { tokio::time::timeout(IO_TIMEOUT, future).await };
+    runtime
+        .block_on(with_timeout)
+        .expect("QUIC operation timed out")
 }

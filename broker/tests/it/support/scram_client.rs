@@ -1,4 +1,4 @@
-//! The client's half of SCRAM-SHA-256, as RFC 5802 has it.
+//! The client side of SCRAM-SHA-256 (RFC 5802), for testing the broker's authentication.
 
 use std::num::NonZeroU32;
 
@@ -9,13 +9,15 @@ pub(crate) const METHOD: &str = "SCRAM-SHA-256";
 
 pub(crate) struct ScramClient<'a> {
     pub(crate) password: &'a str,
-    /// `n,,` of a client that cannot bind the channel, `y,,` of one that could.
+    /// `n,,` if the client does not support channel binding, `y,,` if it does but assumes that the
+    /// server does not.
     pub(crate) gs2_header: &'a str,
-    /// Without the header.
-    first: String,
+    /// The client-first message without its GS2 header.
+    client_first_bare: String,
     nonce: &'a str,
-    /// What the server has to sign, and with what.
-    expected: Option<(Vec<u8>, String)>,
+    /// The `ServerKey` and `AuthMessage` that the server's signature is computed from. Set by
+    /// `client_final`.
+    server_signature_input: Option<(Vec<u8>, String)>,
 }
 
 impl<'a> ScramClient<'a> {
@@ -24,17 +26,17 @@ impl<'a> ScramClient<'a> {
         Self {
             password,
             gs2_header: "n,,",
-            first: format!("n={escaped},r={nonce}"),
+            client_first_bare: format!("n={escaped},r={nonce}"),
             nonce,
-            expected: None,
+            server_signature_input: None,
         }
     }
 
-    pub(crate) fn first(&self) -> Vec<u8> {
-        format!("{}{}", self.gs2_header, self.first).into_bytes()
+    pub(crate) fn client_first(&self) -> Vec<u8> {
+        format!("{}{}", self.gs2_header, self.client_first_bare).into_bytes()
     }
 
-    pub(crate) fn last(&mut self, server_first: &[u8]) -> Vec<u8> {
+    pub(crate) fn client_final(&mut self, server_first: &[u8]) -> Vec<u8> {
         let server_first = str::from_utf8(server_first).unwrap();
         let mut attributes = server_first.split(',').map(|attribute| &attribute[2..]);
         let nonce = attributes.next().unwrap();
@@ -43,39 +45,40 @@ impl<'a> ScramClient<'a> {
             .unwrap();
         let iterations: NonZeroU32 = attributes.next().unwrap().parse().unwrap();
         assert!(nonce.starts_with(self.nonce) && nonce.len() > self.nonce.len());
-        let mut salted = [0; 32];
+        let mut salted_password = [0; 32];
         let algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
         pbkdf2::derive(
             algorithm,
             iterations,
             &salt,
             self.password.as_bytes(),
-            &mut salted,
+            &mut salted_password,
         );
-        let client_key = sign(&salted, b"Client Key");
+        let client_key = hmac_sha256(&salted_password, b"Client Key");
         let stored_key = digest::digest(&digest::SHA256, &client_key);
         let header = BASE64.encode(self.gs2_header.as_bytes());
         let without_proof = format!("c={header},r={nonce}");
-        let signed = format!("{},{server_first},{without_proof}", self.first);
-        let signature = sign(stored_key.as_ref(), signed.as_bytes());
+        let auth_message = format!("{},{server_first},{without_proof}", self.client_first_bare);
+        let signature = hmac_sha256(stored_key.as_ref(), auth_message.as_bytes());
         let proof: Vec<u8> = client_key
             .iter()
             .zip(&signature)
             .map(|(key, mask)| key ^ mask)
             .collect();
-        self.expected = Some((sign(&salted, b"Server Key"), signed));
+        self.server_signature_input =
+            Some((hmac_sha256(&salted_password, b"Server Key"), auth_message));
         format!("{without_proof},p={}", BASE64.encode(&proof)).into_bytes()
     }
 
-    /// Whether the server knows the password too.
-    pub(crate) fn believes(&self, server_final: &[u8]) -> bool {
-        let (key, signed) = self.expected.as_ref().unwrap();
-        let signature = BASE64.encode(&sign(key, signed.as_bytes()));
+    /// Checks the server's signature, which proves that the server has the user's credentials.
+    pub(crate) fn verify_server_final(&self, server_final: &[u8]) -> bool {
+        let (key, auth_message) = self.server_signature_input.as_ref().unwrap();
+        let signature = BASE64.encode(&hmac_sha256(key, auth_message.as_bytes()));
         server_final == format!("v={signature}").as_bytes()
     }
 }
 
-fn sign(key: &[u8], data: &[u8]) -> Vec<u8> {
+fn hmac_sha256(key: &[u8], data: &[u8]) -> Vec<u8> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key);
     hmac::sign(&key, data).as_ref().to_vec()
 }

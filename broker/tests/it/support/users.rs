@@ -1,9 +1,9 @@
-//! A file with users, gone with its owner.
+//! A temporary SCRAM user file for authentication tests, deleted on drop.
 
 use quorate_broker::{AuthenticationConfig, user_line};
 use tempfile::{NamedTempFile, TempPath};
 
-/// What most clients expect.
+/// The PBKDF2 iteration count that most SCRAM clients expect.
 pub(crate) const ITERATIONS: u32 = 4096;
 
 pub(crate) struct UserFile {
@@ -11,14 +11,14 @@ pub(crate) struct UserFile {
 }
 
 impl UserFile {
-    /// `test` is the prefix of the file name.
-    pub(crate) fn new(test: &str, users: &[(&str, &str)]) -> Self {
-        Self::slow(test, users, ITERATIONS)
+    /// Creates a file from `(user name, password)` pairs. `prefix` starts the file name.
+    pub(crate) fn new(prefix: &str, users: &[(&str, &str)]) -> Self {
+        Self::with_iterations(prefix, users, ITERATIONS)
     }
 
-    /// The more iterations, the longer a password takes.
-    pub(crate) fn slow(test: &str, users: &[(&str, &str)], iterations: u32) -> Self {
-        let path = NamedTempFile::with_prefix(test).unwrap().into_temp_path();
+    /// Like `new`. More PBKDF2 iterations make each password check slower.
+    pub(crate) fn with_iterations(prefix: &str, users: &[(&str, &str)], iterations: u32) -> Self {
+        let path = NamedTempFile::with_prefix(prefix).unwrap().into_temp_path();
         let lines = users
             .iter()
             .map(|(name, password)| user_line(name, password, iterations).unwrap() + "\n");
@@ -27,12 +27,12 @@ impl UserFile {
         file
     }
 
-    /// In place of what was in it.
-    pub(crate) fn write(&self, text: &str) {
-        std::fs::write(&self.path, text).unwrap();
+    /// Replaces the file's contents.
+    pub(crate) fn write(&self, contents: &str) {
+        std::fs::write(&self.path, contents).unwrap();
     }
 
-    pub(crate) fn config(&self, allow_anonymous: bool) -> AuthenticationConfig {
+    pub(crate) fn auth_config(&self, allow_anonymous: bool) -> AuthenticationConfig {
         AuthenticationConfig {
             allow_anonymous,
             scram_users: Some(self.path.to_path_buf()),

@@ -1,4 +1,5 @@
-//! A client's end of a WebSocket, over any stream.
+//! A WebSocket test client over any stream. Tests either send and receive single frames or use it
+//! as a byte stream through `Read` and `Write`.
 
 use std::io::{self, Read, Write};
 
@@ -7,40 +8,43 @@ use quorate_broker::websocket::close_code::CloseCode;
 use quorate_broker::websocket::frame::{Header, Opcode, Role};
 use quorate_broker::websocket::mask::Mask;
 
-const KEY: [u8; 4] = [0x17, 0x2a, 0x99, 0xf0];
-const NONCE: [u8; 16] = [3; 16];
+const MASK_KEY: [u8; 4] = [0x17, 0x2a, 0x99, 0xf0];
+const HANDSHAKE_NONCE: [u8; 16] = [3; 16];
 
 pub(crate) struct WebSocket<S> {
     pub(crate) stream: S,
-    /// What came and has not been looked at.
+    /// Bytes that have been read but not yet decoded.
     input: Vec<u8>,
-    /// Of the frame that is being read.
+    /// The part of the current frame's payload that `read` has not yet returned.
     payload: Vec<u8>,
-    /// No frame carries more than that.
-    pub(crate) frame_bytes: usize,
+    /// `write` splits messages into frames with at most this many payload bytes.
+    pub(crate) max_frame_bytes: usize,
 }
 
 impl<S: Read + Write> WebSocket<S> {
     pub(crate) fn open(mut stream: S, path: &str) -> Self {
-        let request = request("broker", path, NONCE).unwrap();
+        let request = request("broker", path, HANDSHAKE_NONCE).unwrap();
         stream.write_all(&request).unwrap();
         let mut web_socket = Self {
             stream,
             input: Vec::new(),
             payload: Vec::new(),
-            frame_bytes: usize::MAX,
+            max_frame_bytes: usize::MAX,
         };
-        let head = loop {
-            if let Some(length) = check_response(&web_socket.input, NONCE).unwrap() {
+        let response_len = loop {
+            if let Some(length) = check_response(&web_socket.input, HANDSHAKE_NONCE).unwrap() {
                 break length;
             }
-            assert!(web_socket.fill().unwrap() > 0, "no response");
+            assert!(
+                web_socket.fill_input().unwrap() > 0,
+                "connection closed during the handshake"
+            );
         };
-        web_socket.input.drain(..head);
+        web_socket.input.drain(..response_len);
         web_socket
     }
 
-    /// One frame, as a client should send it.
+    /// Sends one masked frame.
     pub(crate) fn send(&mut self, fin: bool, opcode: Opcode, payload: &[u8]) {
         self.try_send(fin, opcode, payload).unwrap();
     }
@@ -50,58 +54,60 @@ impl<S: Read + Write> WebSocket<S> {
             fin,
             opcode,
             payload_bytes: payload.len() as u64,
-            key: Some(KEY),
+            key: Some(MASK_KEY),
         };
         let mut frame = header.encode().as_slice().to_vec();
-        let from = frame.len();
+        let payload_start = frame.len();
         frame.extend_from_slice(payload);
-        Mask::new(KEY).apply(&mut frame[from..]);
+        Mask::new(MASK_KEY).apply(&mut frame[payload_start..]);
         self.stream.write_all(&frame)
     }
 
-    /// The next frame; None at the end of the stream.
+    /// Returns the next frame, or `None` at the end of the stream.
     pub(crate) fn receive(&mut self) -> Option<(Opcode, Vec<u8>)> {
         loop {
-            if let Some((header, from)) = Header::decode(Role::Client, &self.input).unwrap() {
-                let end = from + header.payload_bytes as usize;
+            if let Some((header, payload_start)) =
+                Header::decode(Role::Client, &self.input).unwrap()
+            {
+                let end = payload_start + header.payload_bytes as usize;
                 if self.input.len() >= end {
-                    let payload = self.input[from..end].to_vec();
+                    let payload = self.input[payload_start..end].to_vec();
                     self.input.drain(..end);
                     return Some((header.opcode, payload));
                 }
             }
-            match self.fill() {
+            match self.fill_input() {
                 Ok(0) => return None,
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return None,
-                Err(error) => panic!("no frame: {error}"),
+                Err(error) => panic!("failed to read a frame: {error}"),
             }
         }
     }
 
     pub(crate) fn expect_close(&mut self, code: CloseCode) {
-        let (opcode, payload) = self.receive().expect("a close frame");
+        let (opcode, payload) = self.receive().expect("expected a close frame");
         assert_eq!(opcode, Opcode::Close);
         assert_eq!(payload[..2], code.number().to_be_bytes());
         assert_eq!(self.receive(), None);
     }
 
-    fn fill(&mut self) -> io::Result<usize> {
+    fn fill_input(&mut self) -> io::Result<usize> {
         let mut bytes = [0; 16 * 1024];
-        let read = self.stream.read(&mut bytes)?;
-        self.input.extend_from_slice(&bytes[..read]);
-        Ok(read)
+        let len = self.stream.read(&mut bytes)?;
+        self.input.extend_from_slice(&bytes[..len]);
+        Ok(len)
     }
 }
 
-/// Payload alone; a close frame is the end.
+/// Yields the payloads of binary frames. A close frame counts as end of stream.
 impl<S: Read + Write> Read for WebSocket<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.payload.is_empty() {
             match self.receive() {
                 Some((Opcode::Binary, payload)) => self.payload = payload,
                 Some((Opcode::Close, _)) | None => return Ok(0),
-                Some(other) => panic!("{other:?}"),
+                Some(other) => panic!("unexpected frame: {other:?}"),
             }
         }
         let count = buffer.len().min(self.payload.len());
@@ -111,11 +117,11 @@ impl<S: Read + Write> Read for WebSocket<S> {
     }
 }
 
-/// One message a write, in as many frames as are needed.
+/// Sends each write as one binary message, fragmented as `max_frame_bytes` requires.
 impl<S: Read + Write> Write for WebSocket<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut opcode = Opcode::Binary;
-        let mut frames = bytes.chunks(self.frame_bytes).peekable();
+        let mut frames = bytes.chunks(self.max_frame_bytes).peekable();
         while let Some(frame) = frames.next() {
             self.try_send(frames.peek().is_none(), opcode, frame)?;
             opcode = Opcode::Continuation;

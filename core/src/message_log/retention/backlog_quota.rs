@@ -1,13 +1,14 @@
-//! Bounds what waits for a client that is away: beyond `sessions.max_backlog_messages` or
-//! `max_backlog_bytes`, its oldest messages go.
+//! Limits the backlog of offline persistent sessions: beyond `sessions.max_backlog_messages` or
+//! `sessions.max_backlog_bytes`, the oldest messages are dropped by advancing the session's
+//! cursors.
 //!
-//! The leader of the cluster looks at one session after the other. What it has counted once it does
-//! not count again:
+//! The cluster leader scans the sessions in turn, and caches its counts so that only new messages
+//! need counting. For each session and shard:
 //!
 //! ```text
-//!   next                   counted          end
-//!    |  messages and bytes  |  to be counted  |
-//!    `─> moves on by what is too much
+//!  cursor                 counted_to        end of shard
+//!    |  messages and bytes  |  not counted yet  |
+//!    `─> advances past the excess
 //! ```
 
 use std::collections::BTreeMap;
@@ -27,321 +28,355 @@ use crate::message_log::retention::cursor_advance;
 use crate::message_log::{BacklogMessage, FilterSet, Shard};
 use crate::metrics::Role;
 
-const LOOK: Duration = Duration::from_secs(1);
-/// Of each second; the others wait for the next one.
-const SEARCH: Duration = Duration::from_millis(150);
-/// Messages of one shard that are looked at together.
-const AT_ONCE: usize = 10_000;
-/// Those beyond so many are counted anew each time.
-const MOST_KNOWN: usize = 100_000;
-const SAID_AGAIN: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time spent counting per check. The remaining sessions wait for the next one.
+const SCAN_TIME_LIMIT: Duration = Duration::from_millis(150);
+/// Messages per shard, or sessions, examined in one step.
+const SCAN_BATCH_SIZE: usize = 10_000;
+/// Backlogs beyond this number are counted from scratch on every pass.
+const MAX_CACHED_BACKLOGS: usize = 100_000;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What waits for one client.
+/// The cached size of one session's backlog.
 #[derive(Debug)]
-struct Queue {
+struct Backlog {
+    /// The session's epoch when it was counted. It changes when the client reconnects or loses
+    /// messages.
     epoch: Epoch,
-    /// By shard.
-    parts: Vec<Part>,
-    /// In which it was last looked at.
-    round: u64,
+    /// Indexed by shard number.
+    shards: Vec<ShardBacklog>,
+    /// The scanner pass that last visited this session.
+    last_pass: u64,
 }
 
+/// The number and size of a session's messages in `cursor..counted_to` of one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Part {
-    next: Offset,
-    counted: Offset,
+struct ShardBacklog {
+    cursor: Offset,
+    counted_to: Offset,
     messages: u64,
     bytes: u64,
 }
 
-/// The oldest messages of one shard that wait.
+/// The oldest messages of a session's backlog in one shard.
 #[derive(Debug)]
-struct Head {
-    waiting: Vec<BacklogMessage>,
-    /// There are no others.
-    is_all: bool,
+struct BacklogHead {
+    messages: Vec<BacklogMessage>,
+    /// Whether `messages` covers everything counted in that shard.
+    is_complete: bool,
 }
 
-/// How far sessions are to go on, by shard.
-type Passed = BTreeMap<u8, Vec<(ClientId, Offset)>>;
+/// New session cursors, by shard number.
+type CursorAdvances = BTreeMap<u8, Vec<(ClientId, Offset)>>;
 
-/// What is known of all of them from one look to the next.
+/// The state of the scan over all sessions, carried from one check to the next.
 #[derive(Debug)]
-struct Rounds {
-    /// Of those that have more before them than they may.
-    queues: BTreeMap<ClientId, Queue>,
-    /// Whose turn it is.
-    from: ClientId,
-    /// All before it have had their turn so often.
-    number: u64,
+struct Scanner {
+    /// Cached counts for the sessions that lag far enough to possibly exceed the quota.
+    backlogs: BTreeMap<ClientId, Backlog>,
+    /// Where the current pass resumes.
+    next_client: ClientId,
+    /// The number of completed passes.
+    pass: u64,
 }
 
-/// Runs as long as the life does.
+/// Enforces the quota while this core is the leader. Runs until its incarnation ends.
 pub(crate) async fn run(control: Arc<ControlService>) {
-    let limits = control.core.config().most_waiting;
-    if limits == BacklogQuota::default() {
+    let quota = control.core.config().backlog_quota;
+    if quota == BacklogQuota::default() {
         return;
     }
-    let mut rounds = Rounds::new();
-    let mut said: Option<Instant> = None;
+    let mut scanner = Scanner::new();
+    let mut last_warning: Option<Instant> = None;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         if control.core.metrics().role != Role::Leader {
-            rounds = Rounds::new();
+            scanner = Scanner::new();
             continue;
         }
         let shards = control.shards.all();
-        let kept = control.core.read_stale(|state| state.kept_sessions());
-        let until = Instant::now() + SEARCH;
-        let looked = rounds.go_on(&shards, &kept.value, limits, (kept.revision, until));
-        let (dropped, passed) = looked.await;
+        let snapshot = control.core.read_stale(|state| state.sessions_snapshot());
+        let deadline = Instant::now() + SCAN_TIME_LIMIT;
+        let scan = scanner.scan(
+            &shards,
+            &snapshot.value,
+            quota,
+            (snapshot.revision, deadline),
+        );
+        let (dropped, advances) = scan.await;
         if dropped == 0 {
             continue;
         }
-        if said.is_none_or(|last| last + SAID_AGAIN <= Instant::now()) {
-            said = Some(Instant::now());
-            let sessions = passed.values().map(Vec::len).max();
+        if last_warning.is_none_or(|last| last + WARNING_INTERVAL <= Instant::now()) {
+            last_warning = Some(Instant::now());
+            let sessions = advances.values().map(Vec::len).max();
             tracing::warn!(
                 dropped,
                 sessions,
-                "clients that are away lose their oldest messages: sessions.max_backlog_messages \
-                 or sessions.max_backlog_bytes is reached"
+                "backlog quota reached (sessions.max_backlog_messages or \
+                 sessions.max_backlog_bytes); dropping the oldest messages of offline sessions"
             );
         }
-        match pass_over(&control, passed).await {
+        match commit_advances(&control, advances).await {
             true => _ = control.shards.dropped.fetch_add(dropped, Relaxed),
-            false => rounds = Rounds::new(),
+            false => scanner = Scanner::new(),
         }
     }
 }
 
-/// Whether the cluster knows of all of it.
-async fn pass_over(control: &ControlService, passed: Passed) -> bool {
-    for (shard, sessions) in passed {
-        if let Err(error) = cursor_advance::pass_over(control, shard, sessions, true).await {
-            tracing::debug!(shard, %error, "what is too much waits for now");
+/// Commits the new cursors to the cluster state. Returns `false` if any proposal failed.
+async fn commit_advances(control: &ControlService, advances: CursorAdvances) -> bool {
+    for (shard, sessions) in advances {
+        if let Err(error) = cursor_advance::advance_cursors(control, shard, sessions, true).await {
+            tracing::debug!(shard, %error, "failed to drop excess backlog; will retry");
             return false;
         }
     }
     true
 }
 
-impl Rounds {
+impl Scanner {
     fn new() -> Self {
         Self {
-            queues: BTreeMap::new(),
-            from: ClientId::least(),
-            number: 0,
+            backlogs: BTreeMap::new(),
+            next_client: ClientId::min_value(),
+            pass: 0,
         }
     }
 
-    /// Looks at one session after the other while there is time. Says how many messages are too
-    /// many, and how far the sessions have to go on.
-    async fn go_on(
+    /// Visits sessions until `deadline` or the end of the pass. Returns the number of excess
+    /// messages and the cursor advances that drop them.
+    async fn scan(
         &mut self,
         shards: &[Shard],
         sessions: &SessionsSnapshot,
-        limits: BacklogQuota,
-        (known, until): (Revision, Instant),
-    ) -> (u64, Passed) {
-        let held: Vec<_> = shards.iter().map(Shard::held).collect();
-        // Whoever has fewer of all kinds before him need not be asked.
-        let least = match limits.bytes {
+        quota: BacklogQuota,
+        (revision, deadline): (Revision, Instant),
+    ) -> (u64, CursorAdvances) {
+        let retained: Vec<_> = shards.iter().map(Shard::retained).collect();
+        // Without a byte limit, a session whose total lag is within the message limit needs no
+        // counting.
+        let min_lag = match quota.bytes {
             Some(_) => 0,
-            None => limits.messages.unwrap_or_default(),
+            None => quota.messages.unwrap_or_default(),
         };
-        let (mut dropped, mut passed) = (0, Passed::new());
-        while Instant::now() < until {
-            let (absentees, next) = sessions.absentees(&self.from, &held, (least, AT_ONCE));
-            for absentee in absentees {
-                if Instant::now() >= until {
-                    self.from = absentee.client;
-                    return (dropped, passed);
+        let (mut dropped, mut advances) = (0, CursorAdvances::new());
+        while Instant::now() < deadline {
+            let (offline, next_client) =
+                sessions.scan_offline(&self.next_client, &retained, (min_lag, SCAN_BATCH_SIZE));
+            for session in offline {
+                if Instant::now() >= deadline {
+                    self.next_client = session.client;
+                    return (dropped, advances);
                 }
-                let known_queue = self.queues.remove(&absentee.client);
-                let mut queue = known_queue.unwrap_or_else(|| Queue::new(absentee.epoch));
-                queue.round = self.number;
-                match queue.bound(shards, &absentee, limits, (known, until)).await {
-                    Ok((messages, steps)) => {
+                let cached = self.backlogs.remove(&session.client);
+                let mut backlog = cached.unwrap_or_else(|| Backlog::new(session.epoch));
+                backlog.last_pass = self.pass;
+                match backlog
+                    .enforce(shards, &session, quota, (revision, deadline))
+                    .await
+                {
+                    Ok((messages, cursors)) => {
                         dropped += messages;
-                        for (shard, next) in steps {
-                            let steps = passed.entry(shard).or_default();
-                            steps.push((absentee.client.clone(), next));
+                        for (shard, cursor) in cursors {
+                            let shard_advances = advances.entry(shard).or_default();
+                            shard_advances.push((session.client.clone(), cursor));
                         }
                     }
-                    Err(error) => tracing::warn!(%error, "the message log cannot be searched"),
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to scan the message log for the backlog quota");
+                    }
                 }
-                if self.queues.len() < MOST_KNOWN {
-                    self.queues.insert(absentee.client, queue);
+                if self.backlogs.len() < MAX_CACHED_BACKLOGS {
+                    self.backlogs.insert(session.client, backlog);
                 }
-                // Others have their turn.
                 tokio::task::yield_now().await;
             }
-            let Some(next) = next else {
-                // Those that nobody has met are back, or over.
-                self.queues.retain(|_, queue| queue.round == self.number);
-                self.number += 1;
-                self.from = ClientId::least();
+            let Some(next_client) = next_client else {
+                // Sessions that this pass did not visit have reconnected or expired.
+                self.backlogs
+                    .retain(|_, backlog| backlog.last_pass == self.pass);
+                self.pass += 1;
+                self.next_client = ClientId::min_value();
                 break;
             };
-            self.from = next;
+            self.next_client = next_client;
             tokio::task::yield_now().await;
         }
-        (dropped, passed)
+        (dropped, advances)
     }
 }
 
-impl Queue {
+impl Backlog {
     const fn new(epoch: Epoch) -> Self {
         Self {
             epoch,
-            parts: Vec::new(),
-            round: 0,
+            shards: Vec::new(),
+            last_pass: 0,
         }
     }
 
-    /// Whether it is still what was counted. A session that has lost messages has another epoch.
-    fn is_of(&self, absentee: &OfflineSession) -> bool {
-        let is_there = |(next, part): (&Offset, &Part)| *next == part.next;
-        let same_length = self.parts.len() == absentee.need.next.len();
-        let is_where_it_was = || absentee.need.next.iter().zip(&self.parts).all(is_there);
-        same_length && (self.epoch == absentee.epoch || is_where_it_was())
+    /// Whether the cached counts still apply. Dropping messages changes the epoch too, so a new
+    /// epoch is accepted if the cursors are where the last drop left them.
+    fn is_valid_for(&self, session: &OfflineSession) -> bool {
+        let is_same_cursor = |(cursor, counts): (&Offset, &ShardBacklog)| *cursor == counts.cursor;
+        let same_length = self.shards.len() == session.need.next.len();
+        let cursors_unchanged = || {
+            session
+                .need
+                .next
+                .iter()
+                .zip(&self.shards)
+                .all(is_same_cursor)
+        };
+        same_length && (self.epoch == session.epoch || cursors_unchanged())
     }
 
-    /// Says how many messages are too many, and how far the session has to go on in which shards.
-    async fn bound(
+    /// Updates the counts and applies the quota. Returns the number of messages to drop and the new
+    /// cursor for each affected shard.
+    async fn enforce(
         &mut self,
         shards: &[Shard],
-        absentee: &OfflineSession,
-        limits: BacklogQuota,
-        (known, until): (Revision, Instant),
+        session: &OfflineSession,
+        quota: BacklogQuota,
+        (revision, deadline): (Revision, Instant),
     ) -> Result<(u64, Vec<(u8, Offset)>), StoreError> {
-        if !self.is_of(absentee) {
-            self.parts = absentee
+        if !self.is_valid_for(session) {
+            self.shards = session
                 .need
                 .next
                 .iter()
                 .copied()
-                .map(Part::begin)
+                .map(ShardBacklog::starting_at)
                 .collect();
         }
-        self.epoch = absentee.epoch;
-        let mut wanted = FilterSet::since(&absentee.need.filters);
-        for ((shard, part), next) in shards.iter().zip(&mut self.parts).zip(&absentee.need.next) {
-            part.follow(*next, shard.free_before());
-            while part.counted < shard.end() && Instant::now() < until {
-                let bounds = (AT_ONCE, until);
-                let count = shard.count(part.counted, known, &mut wanted, bounds);
-                let (waiting, counted) = count.await?;
-                if counted == part.counted {
+        self.epoch = session.epoch;
+        let mut filters = FilterSet::from_revisions(&session.need.filters);
+        for ((shard, counts), cursor) in shards.iter().zip(&mut self.shards).zip(&session.need.next)
+        {
+            counts.sync(*cursor, shard.trim_offset());
+            while counts.counted_to < shard.end_offset() && Instant::now() < deadline {
+                let limits = (SCAN_BATCH_SIZE, deadline);
+                let count = shard.scan_backlog(counts.counted_to, revision, &mut filters, limits);
+                let (messages, counted_to) = count.await?;
+                if counted_to == counts.counted_to {
                     break;
                 }
-                part.add(&waiting, counted);
+                counts.add(&messages, counted_to);
             }
         }
-        let (before, mut dropped) = (self.parts.clone(), 0);
-        // What was counted in time may take as much time to go.
-        let until = until + SEARCH;
-        while self.is_too_much(limits) {
-            let (mut heads, most) = (Vec::new(), self.most_to_drop(limits));
-            for (shard, part) in shards.iter().zip(&self.parts) {
-                let bounds = (most, until);
-                let (waiting, next) = shard.count(part.next, known, &mut wanted, bounds).await?;
-                let is_all = next >= part.counted;
-                heads.push(Head { waiting, is_all });
+        let (before, mut dropped) = (self.shards.clone(), 0);
+        // Dropping gets a time budget of its own, as it may need to reread what was just counted.
+        let deadline = deadline + SCAN_TIME_LIMIT;
+        while self.exceeds(quota) {
+            let (mut heads, max) = (Vec::new(), self.max_to_drop(quota));
+            for (shard, counts) in shards.iter().zip(&self.shards) {
+                let limits = (max, deadline);
+                let (messages, scanned_to) = shard
+                    .scan_backlog(counts.cursor, revision, &mut filters, limits)
+                    .await?;
+                let is_complete = scanned_to >= counts.counted_to;
+                heads.push(BacklogHead {
+                    messages,
+                    is_complete,
+                });
             }
-            let gone = self.drop_oldest(&heads, limits);
-            dropped += gone;
-            if gone == 0 || Instant::now() >= until {
+            let dropped_now = self.drop_oldest(&heads, quota);
+            dropped += dropped_now;
+            if dropped_now == 0 || Instant::now() >= deadline {
                 break;
             }
         }
-        let parts = self.parts.iter().zip(before).zip(0..);
-        let steps = parts.filter(|((part, before), _)| part.next > before.next);
+        let changes = self.shards.iter().zip(before).zip(0..);
+        let cursors = changes.filter(|((counts, before), _)| counts.cursor > before.cursor);
         Ok((
             dropped,
-            steps.map(|((part, _), shard)| (shard, part.next)).collect(),
+            cursors
+                .map(|((counts, _), shard)| (shard, counts.cursor))
+                .collect(),
         ))
     }
 
-    fn is_too_much(&self, limits: BacklogQuota) -> bool {
-        let (messages, bytes) = self.sum();
-        limits.messages.is_some_and(|most| messages > most)
-            || limits.bytes.is_some_and(|most| bytes > most)
+    fn exceeds(&self, quota: BacklogQuota) -> bool {
+        let (messages, bytes) = self.totals();
+        quota.messages.is_some_and(|max| messages > max)
+            || quota.bytes.is_some_and(|max| bytes > max)
     }
 
-    fn sum(&self) -> (u64, u64) {
-        let messages = self.parts.iter().map(|it| it.messages);
-        let bytes = self.parts.iter().map(|it| it.bytes);
+    fn totals(&self) -> (u64, u64) {
+        let messages = self.shards.iter().map(|counts| counts.messages);
+        let bytes = self.shards.iter().map(|counts| counts.bytes);
         (messages.sum(), bytes.sum())
     }
 
-    /// How many of each shard may have to go, of those that are looked at together.
-    fn most_to_drop(&self, limits: BacklogQuota) -> usize {
-        let (messages, bytes) = self.sum();
-        let is_too_large = limits.bytes.is_some_and(|most| bytes > most);
-        let spare = limits.messages.unwrap_or(u64::MAX);
-        match usize::try_from(messages.saturating_sub(spare)) {
-            Ok(excess) if !is_too_large => excess.min(AT_ONCE),
-            _ => AT_ONCE,
+    /// How many of each shard's oldest messages to fetch as candidates for dropping.
+    fn max_to_drop(&self, quota: BacklogQuota) -> usize {
+        let (messages, bytes) = self.totals();
+        let is_too_large = quota.bytes.is_some_and(|max| bytes > max);
+        let max_messages = quota.messages.unwrap_or(u64::MAX);
+        match usize::try_from(messages.saturating_sub(max_messages)) {
+            Ok(excess) if !is_too_large => excess.min(SCAN_BATCH_SIZE),
+            _ => SCAN_BATCH_SIZE,
         }
     }
 
-    /// Says how many. Of a shard of which not all is known, nothing goes that is newer than what is.
-    fn drop_oldest(&mut self, heads: &[Head], limits: BacklogQuota) -> u64 {
-        let unknown = heads.iter().filter(|head| !head.is_all);
-        let known_until: Option<Timestamp> = unknown
+    /// Drops the oldest messages across all shards until the quota is met, and returns their
+    /// number. Stops at the end of an incomplete head, because that shard may hold older messages
+    /// than the remaining candidates.
+    fn drop_oldest(&mut self, heads: &[BacklogHead], quota: BacklogQuota) -> u64 {
+        let incomplete = heads.iter().filter(|head| !head.is_complete);
+        let horizon: Option<Timestamp> = incomplete
             .map(|head| {
-                head.waiting
+                head.messages
                     .last()
-                    .map_or_else(Timestamp::default, |it| it.time)
+                    .map_or_else(Timestamp::default, |message| message.time)
             })
             .min();
         let oldest = heads.iter().enumerate().flat_map(|(shard, head)| {
-            let waiting = head.waiting.iter();
-            waiting.map(move |it| (*it, shard))
+            let messages = head.messages.iter();
+            messages.map(move |message| (*message, shard))
         });
         let mut oldest: Vec<(BacklogMessage, usize)> = oldest.collect();
         oldest.sort_unstable();
         let mut dropped = 0;
-        for (waiting, shard) in oldest {
-            let is_known = known_until.is_none_or(|until| waiting.time <= until);
-            if !is_known || !self.is_too_much(limits) {
+        for (message, shard) in oldest {
+            let is_within_horizon = horizon.is_none_or(|horizon| message.time <= horizon);
+            if !is_within_horizon || !self.exceeds(quota) {
                 break;
             }
-            let part = &mut self.parts[shard];
-            part.next = part.next.max(waiting.number.next());
-            part.messages = part.messages.saturating_sub(1);
-            part.bytes = part.bytes.saturating_sub(waiting.bytes);
+            let counts = &mut self.shards[shard];
+            counts.cursor = counts.cursor.max(message.offset.next());
+            counts.messages = counts.messages.saturating_sub(1);
+            counts.bytes = counts.bytes.saturating_sub(message.bytes);
             dropped += 1;
         }
         dropped
     }
 }
 
-impl Part {
-    fn begin(next: Offset) -> Self {
+impl ShardBacklog {
+    fn starting_at(cursor: Offset) -> Self {
         Self {
-            next,
-            counted: next,
+            cursor,
+            counted_to: cursor,
             ..Self::default()
         }
     }
 
-    /// The session is at `next`, and the log has nothing before `free` any more.
-    fn follow(&mut self, next: Offset, free: Offset) {
-        if free > self.next.max(next) {
-            // Nobody knows how many it has lost.
-            *self = Self::begin(free);
+    /// Catches up with the session's committed `cursor` and the shard's `trim_offset`.
+    fn sync(&mut self, cursor: Offset, trim_offset: Offset) {
+        if trim_offset > self.cursor.max(cursor) {
+            // An unknown number of the counted messages has been trimmed, so count again.
+            *self = Self::starting_at(trim_offset);
         }
-        self.next = self.next.max(next);
-        self.counted = self.counted.max(next);
+        self.cursor = self.cursor.max(cursor);
+        self.counted_to = self.counted_to.max(cursor);
     }
 
-    fn add(&mut self, waiting: &[BacklogMessage], counted: Offset) {
-        self.messages += waiting.len() as u64;
-        self.bytes += waiting.iter().map(|it| it.bytes).sum::<u64>();
-        self.counted = counted;
+    fn add(&mut self, messages: &[BacklogMessage], counted_to: Offset) {
+        self.messages += messages.len() as u64;
+        self.bytes += messages.iter().map(|message| message.bytes).sum::<u64>();
+        self.counted_to = counted_to;
     }
 }
 
@@ -351,106 +386,113 @@ mod tests {
 
     use super::*;
 
-    fn waiting(time: u64, number: u64) -> BacklogMessage {
+    fn message(time: u64, offset: u64) -> BacklogMessage {
         BacklogMessage {
             time: Timestamp::new(time),
-            number: Offset::new(number),
+            offset: Offset::new(offset),
             bytes: 10,
         }
     }
 
-    /// With `messages` of 10 bytes each in each of two shards.
-    fn queue(messages: u64) -> Queue {
-        let part = Part {
+    /// A backlog of two shards, each with `messages` messages of 10 bytes.
+    fn backlog(messages: u64) -> Backlog {
+        let counts = ShardBacklog {
             messages,
             bytes: 10 * messages,
-            ..Part::default()
+            ..ShardBacklog::default()
         };
-        Queue {
-            parts: vec![part; 2],
-            ..Queue::new(Epoch::new(Revision::default()))
+        Backlog {
+            shards: vec![counts; 2],
+            ..Backlog::new(Epoch::new(Revision::default()))
         }
     }
 
-    fn next(queue: &Queue) -> Vec<u64> {
-        queue.parts.iter().map(|part| part.next.get()).collect()
+    fn cursors(backlog: &Backlog) -> Vec<u64> {
+        backlog
+            .shards
+            .iter()
+            .map(|counts| counts.cursor.get())
+            .collect()
     }
 
     #[test]
-    fn the_oldest_of_all_shards_go() {
-        let all = |waiting| Head {
-            waiting,
-            is_all: true,
+    fn drops_oldest_messages_across_shards() {
+        let complete = |messages| BacklogHead {
+            messages,
+            is_complete: true,
         };
         let heads = [
-            all(vec![waiting(1, 5), waiting(2, 8), waiting(9, 9)]),
-            all(vec![waiting(3, 1), waiting(4, 2), waiting(5, 3)]),
+            complete(vec![message(1, 5), message(2, 8), message(9, 9)]),
+            complete(vec![message(3, 1), message(4, 2), message(5, 3)]),
         ];
         let by_count = BacklogQuota {
             messages: Some(2),
             bytes: None,
         };
-        let mut bounded = queue(3);
-        assert_eq!(bounded.drop_oldest(&heads, by_count), 4);
-        assert_eq!(next(&bounded), [9, 3]);
-        assert!(!bounded.is_too_much(by_count));
+        let mut trimmed = backlog(3);
+        assert_eq!(trimmed.drop_oldest(&heads, by_count), 4);
+        assert_eq!(cursors(&trimmed), [9, 3]);
+        assert!(!trimmed.exceeds(by_count));
         let by_size = BacklogQuota {
             messages: Some(100),
             bytes: Some(45),
         };
-        let mut bounded = queue(3);
-        assert_eq!(bounded.drop_oldest(&heads, by_size), 2);
-        assert_eq!(next(&bounded), [9, 0]);
+        let mut trimmed = backlog(3);
+        assert_eq!(trimmed.drop_oldest(&heads, by_size), 2);
+        assert_eq!(cursors(&trimmed), [9, 0]);
     }
 
     #[test]
-    fn nothing_goes_that_may_be_newer_than_what_is_not_known() {
+    fn keeps_messages_newer_than_an_incomplete_head() {
         let heads = [
-            Head {
-                waiting: vec![waiting(1, 5), waiting(3, 6)],
-                is_all: false,
+            BacklogHead {
+                messages: vec![message(1, 5), message(3, 6)],
+                is_complete: false,
             },
-            Head {
-                waiting: vec![waiting(2, 1), waiting(4, 2)],
-                is_all: true,
+            BacklogHead {
+                messages: vec![message(2, 1), message(4, 2)],
+                is_complete: true,
             },
         ];
-        let limits = BacklogQuota {
+        let quota = BacklogQuota {
             messages: Some(1),
             bytes: None,
         };
-        let mut bounded = queue(10);
-        assert_eq!(bounded.drop_oldest(&heads, limits), 3);
-        assert_eq!(next(&bounded), [7, 2]);
+        let mut trimmed = backlog(10);
+        assert_eq!(trimmed.drop_oldest(&heads, quota), 3);
+        assert_eq!(cursors(&trimmed), [7, 2]);
     }
 
     #[test]
-    fn what_was_counted_is_not_counted_again_after_a_drop() {
-        let absentee = |epoch, next: [u64; 2]| OfflineSession {
+    fn cached_counts_stay_valid_after_a_drop() {
+        let session = |epoch, cursors: [u64; 2]| OfflineSession {
             client: ClientId::new("a").unwrap(),
             epoch: Epoch::new(Revision::new(epoch)),
             need: RetentionNeed {
-                next: next.map(Offset::new).to_vec(),
+                next: cursors.map(Offset::new).to_vec(),
                 filters: Vec::new(),
             },
         };
-        let mut queue = queue(3);
-        queue.parts[0].next = Offset::new(7);
-        assert!(queue.is_of(&absentee(5, [7, 0])));
-        // It has been back.
-        assert!(!queue.is_of(&absentee(5, [9, 0])));
-        // It has gone past what it does not want.
-        assert!(queue.is_of(&absentee(0, [9, 0])));
+        let mut backlog = backlog(3);
+        backlog.shards[0].cursor = Offset::new(7);
+        assert!(backlog.is_valid_for(&session(5, [7, 0])));
+        // A new epoch and another cursor: the client has reconnected in between.
+        assert!(!backlog.is_valid_for(&session(5, [9, 0])));
+        // The same epoch: the cursor has only skipped messages that do not match.
+        assert!(backlog.is_valid_for(&session(0, [9, 0])));
     }
 
     #[test]
-    fn what_the_log_has_let_go_of_is_counted_anew() {
-        let at = Offset::new;
-        let mut part = Part::begin(at(3));
-        part.add(&[waiting(1, 4), waiting(1, 6)], at(9));
-        part.follow(at(4), at(2));
-        assert_eq!((part.next, part.counted, part.messages), (at(4), at(9), 2));
-        part.follow(at(4), at(5));
-        assert_eq!(part, Part::begin(at(5)));
+    fn trimming_past_the_cursor_resets_counts() {
+        let offset = Offset::new;
+        let mut counts = ShardBacklog::starting_at(offset(3));
+        counts.add(&[message(1, 4), message(1, 6)], offset(9));
+        counts.sync(offset(4), offset(2));
+        assert_eq!(
+            (counts.cursor, counts.counted_to, counts.messages),
+            (offset(4), offset(9), 2)
+        );
+        counts.sync(offset(4), offset(5));
+        assert_eq!(counts, ShardBacklog::starting_at(offset(5)));
     }
 }

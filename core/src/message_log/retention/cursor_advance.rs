@@ -1,4 +1,5 @@
-//! Has sessions go past messages that are not kept for them any longer.
+//! Advances the message log cursors of offline sessions, so that the skipped messages can be
+//! trimmed.
 
 use std::time::Duration;
 
@@ -10,34 +11,39 @@ use crate::api::control::ControlService;
 use crate::raft::propose::proposer::ProposeError;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Of one command. Client ids may be long.
-const MOST_BYTES: usize = 1 << 20;
+/// Commands are limited by size rather than count, because client IDs can be long.
+const MAX_COMMAND_BYTES: usize = 1 << 20;
 
-/// `is_loss` is whether they want some of those. After an error, a part of them may have gone on.
-pub(crate) async fn pass_over(
+/// Commits new cursors for `sessions`, in as many commands as needed. `drops_messages` is set if
+/// the skipped messages include some that the sessions subscribe to. On error, some cursors may
+/// have advanced.
+pub(crate) async fn advance_cursors(
     control: &ControlService,
     shard: u8,
     mut sessions: Vec<(ClientId, Offset)>,
-    is_loss: bool,
+    drops_messages: bool,
 ) -> Result<(), ProposeError> {
     while !sessions.is_empty() {
-        let rest = sessions.split_off(count_together(&sessions));
-        let command = Command::PassOver {
+        let rest = sessions.split_off(batch_len(&sessions));
+        let command = Command::AdvanceCursors {
             shard,
             sessions: std::mem::replace(&mut sessions, rest),
-            is_loss,
+            drops_messages,
         };
-        control.core.propose_within(command, COMMIT_TIMEOUT).await?;
+        control
+            .core
+            .propose_with_timeout(command, COMMIT_TIMEOUT)
+            .await?;
     }
     Ok(())
 }
 
-/// How many fit into one command.
-fn count_together(sessions: &[(ClientId, Offset)]) -> usize {
+/// The number of leading sessions that fit into one command; at least one.
+fn batch_len(sessions: &[(ClientId, Offset)]) -> usize {
     let mut bytes = 0;
     let fitting = sessions.iter().take_while(|session| {
         bytes += session.0.as_str().len() + size_of_val(*session);
-        bytes <= MOST_BYTES
+        bytes <= MAX_COMMAND_BYTES
     });
     fitting.count().max(1)
 }
@@ -47,12 +53,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_ids_go_in_several_commands() {
-        let named = |bytes| {
+    fn long_client_ids_are_split_across_commands() {
+        let session_with_id_len = |bytes| {
             let client = ClientId::new("x".repeat(bytes)).unwrap();
             (client, Offset::new(1))
         };
-        assert_eq!(count_together(&vec![named(9); 100]), 100);
-        assert_eq!(count_together(&vec![named(60_000); 100]), 17);
+        assert_eq!(batch_len(&vec![session_with_id_len(9); 100]), 100);
+        assert_eq!(batch_len(&vec![session_with_id_len(60_000); 100]), 17);
     }
 }

@@ -1,5 +1,6 @@
-//! Has messages for sessions refused before the disk of a core is full: it could not go on without
-//! room for its log.
+//! Monitors free disk space on a core. Below `sessions.min_free_disk`, the core raises a
+//! cluster-wide flag that makes brokers refuse messages for persistent sessions, because a core
+//! cannot run without space for its logs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,76 +12,93 @@ use quorate_model::message_log::FullDisk;
 use crate::api::control::ControlService;
 use crate::metrics::Role;
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A core that has not answered its leader so often in a row counts as gone.
-const UNANSWERED: u32 = 5;
+/// A core is considered unreachable after this many consecutive failed probes by the leader.
+const MAX_FAILED_PROBES: u32 = 5;
 
-/// Has the cluster forget what a core has said that is gone: nobody else would, and the others have
-/// room. If it comes back, it says so again. Runs as long as the life does.
-pub(crate) async fn forget_the_silent(control: Arc<ControlService>) {
-    let mut unanswered = BTreeMap::<NodeId, u32>::new();
+/// On the leader, clears the full-disk flags of unreachable cores, which would otherwise block
+/// publishers indefinitely. A core that returns raises its flag again. Runs until this core's
+/// incarnation ends.
+pub(crate) async fn clear_stale_flags(control: Arc<ControlService>) {
+    let mut failed_probes = BTreeMap::<NodeId, u32>::new();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         if control.core.metrics().role != Role::Leader {
-            unanswered.clear();
+            failed_probes.clear();
             continue;
         }
-        let full = control.core.read_stale(|state| {
-            let full = FullDisk::nodes(state.view());
-            full.collect::<Vec<_>>()
+        let flagged = control.core.read_stale(|state| {
+            let flagged = FullDisk::raised_by(state.view());
+            flagged.collect::<Vec<_>>()
         });
-        let full = full.value;
-        unanswered.retain(|node, _| full.contains(node));
-        for node in full {
-            let answers = node == control.core.node() || control.ask_report(node).await.is_some();
-            let count = unanswered.entry(node).or_default();
-            *count = if answers { 0 } else { *count + 1 };
-            if *count < UNANSWERED {
+        let flagged = flagged.value;
+        failed_probes.retain(|node, _| flagged.contains(node));
+        for node in flagged {
+            let is_reachable =
+                node == control.core.node() || control.fetch_report(node).await.is_some();
+            let count = failed_probes.entry(node).or_default();
+            *count = if is_reachable { 0 } else { *count + 1 };
+            if *count < MAX_FAILED_PROBES {
                 continue;
             }
-            let command = FullDisk::of(node).over();
-            let told = control.core.propose_within(command, COMMIT_TIMEOUT).await;
-            if let Err(error) = told {
-                tracing::debug!(%error, %node, "the disk of a core that is gone still counts");
+            let command = FullDisk::for_node(node).clear_command();
+            let result = control
+                .core
+                .propose_with_timeout(command, COMMIT_TIMEOUT)
+                .await;
+            if let Err(error) = result {
+                tracing::debug!(%error, %node, "failed to clear the full-disk flag of an unreachable core");
             }
         }
     }
 }
 
-/// Runs as long as the life does.
-pub(crate) async fn watch(control: Arc<ControlService>) {
-    let Some(least) = control.core.config().min_free_disk else {
+/// Raises and clears this core's full-disk flag. Runs until its incarnation ends.
+pub(crate) async fn monitor(control: Arc<ControlService>) {
+    let Some(min_free_bytes) = control.core.config().min_free_disk else {
         return;
     };
-    let full_disk = FullDisk::of(control.core.node());
+    let full_disk = FullDisk::for_node(control.core.node());
     loop {
-        tokio::time::sleep(LOOK).await;
-        let Some(free) = control.surroundings.free_disk_bytes() else {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Some(free_bytes) = control.platform.free_disk_bytes() else {
             continue;
         };
-        let is_told = control
+        let is_raised = control
             .core
-            .read_stale(|state| full_disk.is_told(state.view()))
+            .read_stale(|state| full_disk.is_raised(state.view()))
             .value;
-        // Not to and fro with each message.
-        let enough = if is_told { least + least / 4 } else { least };
-        if (free < enough) == is_told {
+        // Hysteresis, so that the flag does not flap around the limit.
+        let threshold = if is_raised {
+            min_free_bytes + min_free_bytes / 4
+        } else {
+            min_free_bytes
+        };
+        if (free_bytes < threshold) == is_raised {
             continue;
         }
-        let command = match is_told {
-            true => full_disk.over(),
-            false => full_disk.begins(),
+        let command = match is_raised {
+            true => full_disk.clear_command(),
+            false => full_disk.raise_command(),
         };
-        match control.core.propose_within(command, COMMIT_TIMEOUT).await {
-            Ok(_) if is_told => tracing::info!(free, "there is room on the disk again"),
+        match control
+            .core
+            .propose_with_timeout(command, COMMIT_TIMEOUT)
+            .await
+        {
+            Ok(_) if is_raised => {
+                tracing::info!(free_bytes, "disk space recovered; full-disk flag cleared");
+            }
             Ok(_) => tracing::warn!(
-                free,
-                "the disk is nearly full: messages for persistent sessions are refused until \
-                 sessions.min_free_disk is free"
+                free_bytes,
+                "disk nearly full; refusing messages for persistent sessions until free space \
+                 is back above sessions.min_free_disk"
             ),
-            Err(error) => tracing::warn!(%error, free, "nobody is told how full the disk is"),
+            Err(error) => {
+                tracing::warn!(%error, free_bytes, "failed to update the full-disk flag; will retry");
+            }
         }
     }
 }

@@ -1,4 +1,11 @@
-//! (module documentation missing)
+//! Retention: frees message log space that persistent sessions no longer need, and enforces the
+//! configured limits.
+//!
+//! - `trim`: advances a shard's trim offset, following session cursors and the size and age limits.
+//! - `purge`: deletes trimmed entries from the shard's Raft log.
+//! - `backlog_quota`: limits the backlog of each offline session.
+//! - `cursor_advance`: moves the cursors of offline sessions forward.
+//! - `disk_space`: has new messages refused while a core's disk is nearly full.
 
 pub(crate) mod backlog_quota;
 pub(crate) mod cursor_advance;

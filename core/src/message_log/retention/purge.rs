@@ -1,4 +1,5 @@
-//! Lets go of what nobody needs.
+//! Reclaims disk space on each replica of a message log shard by purging trimmed entries from its
+//! Raft log.
 
 use std::sync::{Arc, RwLock};
 
@@ -7,7 +8,8 @@ use tokio::sync::watch;
 use crate::message_log::machine::{self, ShardMachine};
 use crate::raft::group::Group;
 
-/// Has a snapshot taken where the log may be cut, and cuts it there. Runs until the node stops.
+/// Triggers a snapshot whenever the purge point advances, then purges the log up to that snapshot.
+/// Runs until the node stops.
 pub(crate) async fn run(
     group: Arc<Group>,
     machine: Arc<RwLock<ShardMachine>>,
@@ -16,24 +18,25 @@ pub(crate) async fn run(
     let mut stop = group.watch_stop();
     let mut metrics = group.raft.data_metrics();
     let mut purged = None;
-    // The snapshot that was newest when one was last asked for, and where that is to end.
-    let mut asked = None;
+    // The snapshot index and purge point when a snapshot was last requested, to avoid repeating the
+    // request.
+    let mut last_request = None;
     loop {
         applied.borrow_and_update();
-        let newest = metrics.borrow_and_update().snapshot.map(|id| id.index);
-        if let Some(upto) = newest.filter(|_| newest > purged) {
-            if group.raft.trigger().purge_log(upto).await.is_err() {
+        let snapshot_index = metrics.borrow_and_update().snapshot.map(|id| id.index);
+        if let Some(index) = snapshot_index.filter(|_| snapshot_index > purged) {
+            if group.raft.trigger().purge_log(index).await.is_err() {
                 return;
             }
-            purged = newest;
+            purged = snapshot_index;
         }
-        let cut = machine::read(&machine).cut().get();
-        let wish = Some((newest, cut));
-        if cut > newest.unwrap_or(0) && asked != wish {
+        let purge_point = machine::read(&machine).purge_point().get();
+        let request = Some((snapshot_index, purge_point));
+        if purge_point > snapshot_index.unwrap_or(0) && last_request != request {
             if group.raft.trigger().snapshot().await.is_err() {
                 return;
             }
-            asked = wish;
+            last_request = request;
         }
         tokio::select! {
             biased;

@@ -1,4 +1,6 @@
-//! The leader's part in the space of a shard: it lets go of what no session needs any more.
+//! Trims a message log shard, on that shard's leader. The trim offset follows the slowest session
+//! cursor, unless `sessions.max_log_bytes` or `sessions.max_message_age` forces it further, in
+//! which case sessions lose messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,195 +22,231 @@ use crate::message_log::retention::cursor_advance;
 use crate::message_log::{FilterSet, Shard, ShardStats};
 use crate::metrics::Role;
 
-const LOOK: Duration = Duration::from_secs(2);
-const CONFIRM: Duration = Duration::from_secs(3);
+const TRIM_INTERVAL: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A session that has so many messages before it is asked whether it wants them.
-const FAR_BEHIND: u64 = 50_000;
-/// Others wait for the next time.
-const MOST_ASKED: usize = 1_000;
-const SEARCH: Duration = Duration::from_millis(200);
-/// What is lost is counted for so long at most. Meanwhile the log is larger than it may be.
-const COUNT: Duration = Duration::from_secs(1);
-const MOST_SETTLED: usize = 100_000;
-const SAID_AGAIN: Duration = Duration::from_secs(60);
+/// An offline session that lags by this many messages is checked for messages it can skip.
+const LAG_THRESHOLD: u64 = 50_000;
+/// Per trim interval. The remaining sessions wait for the next one.
+const MAX_SCANNED_SESSIONS: usize = 1_000;
+const SCAN_TIME_LIMIT: Duration = Duration::from_millis(200);
+/// Bounds the time spent counting lost messages, because trimming waits for it.
+const LOSS_COUNT_TIME_LIMIT: Duration = Duration::from_secs(1);
+const MAX_BLOCKED_CURSORS: usize = 100_000;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Runs as long as the life does.
+/// Trims the shard while this core leads it. Runs until this core's incarnation ends.
 pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     let config = control.core.config();
-    let (max_age, Some(limit_bytes)) = (config.max_message_age, config.max_log_bytes) else {
+    let (max_age, Some(max_bytes)) = (config.max_message_age, config.max_log_bytes) else {
         return;
     };
-    let (mut settled, mut said) = (Settled::new(), None::<Instant>);
+    let (mut blocked, mut last_warning) = (BlockedCursors::new(), None::<Instant>);
     loop {
-        tokio::time::sleep(LOOK).await;
-        let keeps_all = control.core.planted().is(Mutant::KeptForever);
-        if keeps_all || shard.replica.metrics().role != Role::Leader {
+        tokio::time::sleep(TRIM_INTERVAL).await;
+        let never_trims = control.core.mutant().is(Mutant::NeverTrim);
+        if never_trims || shard.replica.metrics().role != Role::Leader {
             continue;
         }
-        let shards = control.shards.all().len().max(1) as u64;
-        // If they are kept however old they are, none was written before that.
-        let since = max_age.map_or_else(Timestamp::default, |max_age| {
+        let shard_count = control.shards.all().len().max(1) as u64;
+        // Without an age limit, use time zero, which no message predates.
+        let oldest_allowed = max_age.map_or_else(Timestamp::default, |max_age| {
             let age_ms = millis(max_age);
-            // As its entries are dated.
+            // Use the clock that timestamps the shard's entries.
             shard.replica.entry_time().minus_millis(age_ms)
         });
-        let holdings = shard.holdings(limit_bytes / shards, since);
-        // After that: whoever has subscribed before any of those messages came is known then.
-        let needs = control.core.read_within(CONFIRM, |state| {
+        let stats = shard.stats(max_bytes / shard_count, oldest_allowed);
+        // A linearizable read after taking `stats` sees every subscription that precedes those
+        // messages.
+        let read = control.core.read_with_timeout(READ_TIMEOUT, |state| {
             let members = state.view().members().map(|member| member.id);
-            (state.kept_sessions(), members.collect(), state.revision())
+            (
+                state.sessions_snapshot(),
+                members.collect(),
+                state.revision(),
+            )
         });
-        let Ok(needs) = needs.await else {
+        let Ok(read) = read.await else {
             continue;
         };
-        let (sessions, members, known) = needs.value;
-        if settled.len() > MOST_SETTLED {
-            settled.clear();
+        let (sessions, members, revision) = read.value;
+        if blocked.len() > MAX_BLOCKED_CURSORS {
+            blocked.clear();
         }
-        let needs = (sessions, known);
-        let passed = pass_over(&control, &shard, &needs, holdings.end, &mut settled);
-        if let Err(error) = passed.await {
-            tracing::warn!(shard = shard.number, %error, "the message log cannot be searched");
+        let snapshot = (sessions, revision);
+        let advance = skip_unmatched_messages(&control, &shard, &snapshot, stats.end, &mut blocked);
+        if let Err(error) = advance.await {
+            tracing::warn!(shard = shard.number, %error, "failed to scan the message log for lagging sessions");
         }
-        let (sessions, known) = needs;
-        let is_freed_early = control.core.planted().is(Mutant::FreedEarly);
-        // Looking at all of them takes a while.
-        let is_kept = holdings.free < holdings.end && !is_freed_early;
-        let slowest = is_kept.then(|| sessions.slowest(shard.number)).flatten();
-        let needs = Needs {
-            slowest: slowest.map(|(next, _)| next),
-            sessions: sessions.remaining(&holdings.publishers),
+        let (sessions, revision) = snapshot;
+        let ignores_cursors = control.core.mutant().is(Mutant::TrimEarly);
+        // Finding the slowest cursor visits every session, so skip it for an empty shard.
+        let needs_cursors = stats.trim_offset < stats.end && !ignores_cursors;
+        let slowest_cursor = needs_cursors
+            .then(|| sessions.slowest(shard.number))
+            .flatten();
+        let requirements = Requirements {
+            slowest_cursor: slowest_cursor.map(|(cursor, _)| cursor),
+            sessions: sessions.existing_ids(&stats.publishers),
             members,
         };
-        let lost = match needs.is_cut_short(&holdings) {
-            true => Lost::count(&shard, &sessions, known, needs.free_before(&holdings)).await,
-            false => Lost::default(),
+        let loss = match requirements.drops_messages(&stats) {
+            true => {
+                MessageLoss::count(
+                    &shard,
+                    &sessions,
+                    revision,
+                    requirements.trim_target(&stats),
+                )
+                .await
+            }
+            false => MessageLoss::default(),
         };
-        if let Some(free) = free(&holdings, &needs) {
-            let freed = shard.replica.propose_within(vec![free], COMMIT_TIMEOUT);
-            if let Err(error) = freed.await {
-                tracing::debug!(shard = shard.number, %error, "nothing is freed yet");
+        if let Some(command) = trim_command(&stats, &requirements) {
+            let result = shard
+                .replica
+                .propose_with_timeout(vec![command], COMMIT_TIMEOUT);
+            if let Err(error) = result.await {
+                tracing::debug!(shard = shard.number, %error, "failed to trim the shard; will retry");
                 continue;
             }
-            control.shards.dropped.fetch_add(lost.messages, Relaxed);
-            if lost.messages > 0 && said.is_none_or(|last| last + SAID_AGAIN <= Instant::now()) {
-                said = Some(Instant::now());
-                lost.warn(shard.number);
+            control.shards.dropped.fetch_add(loss.messages, Relaxed);
+            if loss.messages > 0
+                && last_warning.is_none_or(|last| last + WARNING_INTERVAL <= Instant::now())
+            {
+                last_warning = Some(Instant::now());
+                loss.warn(shard.number);
             }
         }
     }
 }
 
-/// Sessions that are known to want the message that they have come to, for as long as nobody has
-/// claimed them.
-type Settled = BTreeMap<ClientId, (Epoch, Offset)>;
+/// Cursors known to point at a message that their session needs. They are not scanned again until
+/// the session's epoch or cursor changes.
+type BlockedCursors = BTreeMap<ClientId, (Epoch, Offset)>;
 
-/// Has the sessions of clients that are away go past what they do not want, so that it is not kept
-/// for them.
-async fn pass_over(
+/// Advances the cursors of lagging offline sessions to their first matching message, so that they
+/// do not hold back trimming for messages they will never receive.
+async fn skip_unmatched_messages(
     control: &ControlService,
     shard: &Shard,
-    needs: &(SessionsSnapshot, Revision),
+    snapshot: &(SessionsSnapshot, Revision),
     end: Offset,
-    settled: &mut Settled,
+    blocked: &mut BlockedCursors,
 ) -> Result<(), StoreError> {
-    let (sessions, known) = needs;
-    let is_open = |client: &ClientId, next| settled.get(client) != Some(&next);
-    let behind = sessions.far_behind(shard.number, end, (FAR_BEHIND, MOST_ASKED), is_open);
-    let until = Instant::now() + SEARCH;
-    let mut passed = Vec::new();
+    let (sessions, revision) = snapshot;
+    let needs_scan = |client: &ClientId, cursor| blocked.get(client) != Some(&cursor);
+    let lagging = sessions.lagging_offline(
+        shard.number,
+        end,
+        (LAG_THRESHOLD, MAX_SCANNED_SESSIONS),
+        needs_scan,
+    );
+    let deadline = Instant::now() + SCAN_TIME_LIMIT;
+    let mut advances = Vec::new();
     for LaggingSession {
         client,
         epoch,
-        next,
+        next: cursor,
         filters,
-    } in behind
+    } in lagging
     {
-        let mut wanted = FilterSet::new(filters.iter().map(|(filter, _)| filter));
-        let found = shard.search(next, *known, &mut wanted, until).await?;
-        let first = found.messages().next().map(|message| message.number);
-        let wanted_from = first.unwrap_or(found.next).min(end);
-        if first.is_some_and(|first| first < end) {
-            settled.insert(client.clone(), (epoch, wanted_from));
+        let mut filter_set = FilterSet::new(filters.iter().map(|(filter, _)| filter));
+        let batch = shard
+            .search(cursor, *revision, &mut filter_set, deadline)
+            .await?;
+        let first_match = batch.messages().next().map(|message| message.offset);
+        let new_cursor = first_match.unwrap_or(batch.next).min(end);
+        if first_match.is_some_and(|first_match| first_match < end) {
+            blocked.insert(client.clone(), (epoch, new_cursor));
         }
-        if wanted_from > next {
-            passed.push((client, wanted_from));
+        if new_cursor > cursor {
+            advances.push((client, new_cursor));
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             break;
         }
     }
-    if let Err(error) = cursor_advance::pass_over(control, shard.number, passed, false).await {
-        tracing::debug!(shard = shard.number, %error, "what nobody wants is kept for now");
+    if let Err(error) =
+        cursor_advance::advance_cursors(control, shard.number, advances, false).await
+    {
+        tracing::debug!(shard = shard.number, %error, "failed to advance the cursors of offline sessions; will retry");
     }
     Ok(())
 }
 
-/// What the cluster still needs of a shard.
-struct Needs {
-    /// The first message that a session may need.
-    slowest: Option<Offset>,
+/// What the cluster state still requires a shard to keep.
+struct Requirements {
+    /// The lowest cursor of any session in this shard.
+    slowest_cursor: Option<Offset>,
+    /// The QoS 2 publishers known to the shard whose sessions still exist.
     sessions: BTreeSet<SessionId>,
     members: BTreeSet<NodeId>,
 }
 
-impl Needs {
-    fn first_needed(&self, holdings: &ShardStats) -> Offset {
-        let needed = self.slowest.unwrap_or(holdings.end);
-        needed.min(holdings.end).max(holdings.free)
+impl Requirements {
+    fn first_needed(&self, stats: &ShardStats) -> Offset {
+        let needed = self.slowest_cursor.unwrap_or(stats.end);
+        needed.min(stats.end).max(stats.trim_offset)
     }
 
-    /// All before it goes, needed or not.
-    fn free_before(&self, holdings: &ShardStats) -> Offset {
-        let needed = self.first_needed(holdings);
-        needed.max(holdings.first_within).max(holdings.first_young)
+    /// The offset to trim to. The size and age limits take precedence over cursors.
+    fn trim_target(&self, stats: &ShardStats) -> Offset {
+        let needed = self.first_needed(stats);
+        needed.max(stats.size_cutoff).max(stats.age_cutoff)
     }
 
-    /// Whether a session may lose messages.
-    fn is_cut_short(&self, holdings: &ShardStats) -> bool {
-        self.free_before(holdings) > self.first_needed(holdings)
+    /// Whether the limits force trimming past a session's cursor.
+    fn drops_messages(&self, stats: &ShardStats) -> bool {
+        self.trim_target(stats) > self.first_needed(stats)
     }
 }
 
-/// What sessions will not get, as far as there was time to count it.
+/// The undelivered messages that a trim drops. A lower bound, since counting is limited.
 #[derive(Debug, Default)]
-struct Lost {
+struct MessageLoss {
     messages: u64,
     sessions: usize,
-    client: Option<ClientId>,
+    /// One affected client, for the log message.
+    example_client: Option<ClientId>,
 }
 
-impl Lost {
-    /// If all messages before that one go.
+impl MessageLoss {
+    /// Counts the losses caused by trimming to the offset `before`.
     async fn count(
         shard: &Shard,
         sessions: &SessionsSnapshot,
-        known: Revision,
+        revision: Revision,
         before: Offset,
     ) -> Self {
-        let (mut lost, until) = (Self::default(), Instant::now() + COUNT);
-        let behind = sessions.before(shard.number, before, MOST_ASKED);
-        for straggler in behind {
-            let from = straggler.next.max(shard.free_before());
-            let most = usize::try_from(before.get().saturating_sub(from.get()));
-            let bounds = (most.unwrap_or(usize::MAX), until);
-            let mut wanted = FilterSet::since(&straggler.filters);
-            let Ok((waiting, _)) = shard.count(from, known, &mut wanted, bounds).await else {
+        let (mut loss, deadline) = (Self::default(), Instant::now() + LOSS_COUNT_TIME_LIMIT);
+        let lagging = sessions.with_cursor_below(shard.number, before, MAX_SCANNED_SESSIONS);
+        for session in lagging {
+            let from = session.next.max(shard.trim_offset());
+            let max_messages = usize::try_from(before.get().saturating_sub(from.get()));
+            let limits = (max_messages.unwrap_or(usize::MAX), deadline);
+            let mut filter_set = FilterSet::from_revisions(&session.filters);
+            let Ok((backlog, _)) = shard
+                .scan_backlog(from, revision, &mut filter_set, limits)
+                .await
+            else {
                 break;
             };
-            let messages = waiting.iter().filter(|it| it.number < before).count();
+            let messages = backlog
+                .iter()
+                .filter(|message| message.offset < before)
+                .count();
             if messages > 0 {
-                lost.messages += messages as u64;
-                lost.sessions += 1;
-                lost.client.get_or_insert(straggler.client);
+                loss.messages += messages as u64;
+                loss.sessions += 1;
+                loss.example_client.get_or_insert(session.client);
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 break;
             }
         }
-        lost
+        loss
     }
 
     fn warn(&self, shard: u8) {
@@ -216,31 +254,35 @@ impl Lost {
             shard,
             messages = self.messages,
             sessions = self.sessions,
-            client = self.client.as_ref().map(ClientId::as_str),
-            "sessions lose their oldest messages: sessions.max_log_bytes or \
-             sessions.max_message_age is reached"
+            client = self.example_client.as_ref().map(ClientId::as_str),
+            "message log limit reached (sessions.max_log_bytes or sessions.max_message_age); \
+             dropping the oldest undelivered messages"
         );
     }
 }
 
-/// In one command, which must not be too large. The others wait for the next time.
-const MOST_ENDED: usize = 100_000;
+/// Bounds the size of a trim command. The remaining sessions go into the next one.
+const MAX_ENDED_SESSIONS: usize = 100_000;
 
-/// What there is to be let go of, if anything.
-fn free(holdings: &ShardStats, needs: &Needs) -> Option<Command> {
-    let before = needs.free_before(holdings);
-    let nodes = holdings.nodes.iter().copied();
-    let gone: Vec<NodeId> = nodes.filter(|node| !needs.members.contains(node)).collect();
-    let publishers = holdings.publishers.iter().copied();
-    let ended: Vec<SessionId> = publishers
-        .filter(|session| !needs.sessions.contains(session))
-        .take(MOST_ENDED)
+/// Builds the command that trims messages and drops the deduplication state of removed nodes and
+/// ended sessions. Returns `None` if there is nothing to do.
+fn trim_command(stats: &ShardStats, requirements: &Requirements) -> Option<Command> {
+    let before = requirements.trim_target(stats);
+    let nodes = stats.nodes.iter().copied();
+    let removed_nodes: Vec<NodeId> = nodes
+        .filter(|node| !requirements.members.contains(node))
         .collect();
-    let is_any = before > holdings.free || !gone.is_empty() || !ended.is_empty();
-    is_any.then_some(Command::FreeMessages {
+    let publishers = stats.publishers.iter().copied();
+    let ended_sessions: Vec<SessionId> = publishers
+        .filter(|session| !requirements.sessions.contains(session))
+        .take(MAX_ENDED_SESSIONS)
+        .collect();
+    let has_work =
+        before > stats.trim_offset || !removed_nodes.is_empty() || !ended_sessions.is_empty();
+    has_work.then_some(Command::Trim {
         before,
-        gone,
-        ended,
+        removed_nodes,
+        ended_sessions,
     })
 }
 
@@ -248,63 +290,63 @@ fn free(holdings: &ShardStats, needs: &Needs) -> Option<Command> {
 mod tests {
     use super::*;
 
-    fn holdings(free: u64, end: u64, first_within: u64) -> ShardStats {
-        let [free, end, first_within] = [free, end, first_within].map(Offset::new);
+    fn stats(trim_offset: u64, end: u64, size_cutoff: u64) -> ShardStats {
+        let [trim_offset, end, size_cutoff] = [trim_offset, end, size_cutoff].map(Offset::new);
         ShardStats {
-            free,
+            trim_offset,
             end,
-            first_within,
-            first_young: Offset::default(),
+            size_cutoff,
+            age_cutoff: Offset::default(),
             nodes: vec![NodeId::new(1), NodeId::new(2)],
             publishers: [5, 6].map(SessionId::new).into(),
         }
     }
 
-    fn needs(slowest: Option<u64>) -> Needs {
-        Needs {
-            slowest: slowest.map(Offset::new),
+    fn requirements(slowest_cursor: Option<u64>) -> Requirements {
+        Requirements {
+            slowest_cursor: slowest_cursor.map(Offset::new),
             sessions: [5, 6].map(SessionId::new).into(),
             members: [1, 2, 3].map(NodeId::new).into(),
         }
     }
 
-    fn freed_before(holdings: &ShardStats, needs: &Needs) -> Option<u64> {
-        match free(holdings, needs)? {
-            Command::FreeMessages { before, .. } => Some(before.get()),
+    fn trimmed_to(stats: &ShardStats, requirements: &Requirements) -> Option<u64> {
+        match trim_command(stats, requirements)? {
+            Command::Trim { before, .. } => Some(before.get()),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn what_the_slowest_session_has_is_free() {
-        let log = holdings(3, 100, 0);
-        assert_eq!(freed_before(&log, &needs(Some(7))), Some(7));
-        assert_eq!(freed_before(&log, &needs(Some(3))), None);
-        // One that has known the log longer than this core does.
-        assert_eq!(freed_before(&log, &needs(Some(200))), Some(100));
-        assert_eq!(freed_before(&log, &needs(None)), Some(100));
-        let log_of_old = ShardStats {
-            first_young: Offset::new(20),
-            ..holdings(3, 100, 0)
+    fn trims_to_the_slowest_cursor_unless_a_limit_applies() {
+        let log = stats(3, 100, 0);
+        assert_eq!(trimmed_to(&log, &requirements(Some(7))), Some(7));
+        assert_eq!(trimmed_to(&log, &requirements(Some(3))), None);
+        // The cursor is ahead of what this core has applied.
+        assert_eq!(trimmed_to(&log, &requirements(Some(200))), Some(100));
+        assert_eq!(trimmed_to(&log, &requirements(None)), Some(100));
+        let expired_log = ShardStats {
+            age_cutoff: Offset::new(20),
+            ..stats(3, 100, 0)
         };
-        assert_eq!(freed_before(&log_of_old, &needs(Some(7))), Some(20));
-        assert!(!needs(Some(20)).is_cut_short(&log_of_old));
-        // There is no room for what it is behind.
-        let log_of_many = holdings(3, 100, 50);
-        assert_eq!(freed_before(&log_of_many, &needs(Some(7))), Some(50));
-        assert!(needs(Some(7)).is_cut_short(&log_of_many));
+        assert_eq!(trimmed_to(&expired_log, &requirements(Some(7))), Some(20));
+        assert!(!requirements(Some(20)).drops_messages(&expired_log));
+        // The session's backlog exceeds the size limit.
+        let oversized_log = stats(3, 100, 50);
+        assert_eq!(trimmed_to(&oversized_log, &requirements(Some(7))), Some(50));
+        assert!(requirements(Some(7)).drops_messages(&oversized_log));
     }
 
     #[test]
-    fn who_is_gone_is_forgotten() {
-        let mut left = needs(Some(3));
-        left.members.remove(&NodeId::new(2));
-        left.sessions.remove(&SessionId::new(5));
-        let command = free(&holdings(3, 100, 0), &left);
-        let expected = Command::FreeMessages {
+    fn trim_lists_removed_nodes_and_ended_sessions() {
+        let mut remaining = requirements(Some(3));
+        remaining.members.remove(&NodeId::new(2));
+        remaining.sessions.remove(&SessionId::new(5));
+        let command = trim_command(&stats(3, 100, 0), &remaining);
+        let expected = Command::Trim {
             before: Offset::new(3),
-            gone: vec![NodeId::new(2)],
-            ended: vec![SessionId::new(5)],
+            removed_nodes: vec![NodeId::new(2)],
+            ended_sessions: vec![SessionId::new(5)],
         };
         assert_eq!(command, Some(expected));
     }

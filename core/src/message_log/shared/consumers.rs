@@ -56,16 +56,16 @@ impl Consumers {
     /// Whether the polling node may have the message. A node that is not a consumer takes any.
     pub(crate) fn is_assigned(
         &self,
-        take: &GroupFetchRequest,
+        request: &GroupFetchRequest,
         message: &FetchedMessage<'_>,
     ) -> bool {
-        let is_consumer = self.last_poll.contains_key(&take.by.node);
-        let Some(affinity) = take.wish.affinity.filter(|_| is_consumer) else {
+        let is_consumer = self.last_poll.contains_key(&request.origin.node);
+        let Some(affinity) = request.fetch.affinity.filter(|_| is_consumer) else {
             return true;
         };
-        let publisher = Record::read(message.rest).and_then(|content| content.publisher);
-        let key = affinity.key(take.wish.group.as_str(), message.topic, publisher);
-        key.node(self.last_poll.keys().copied()) == Some(take.by.node)
+        let publisher = Record::decode(message.body).and_then(|content| content.publisher);
+        let key = affinity.key(request.fetch.group.as_str(), message.topic, publisher);
+        key.select_node(self.last_poll.keys().copied()) == Some(request.origin.node)
     }
 
     /// Records a scan up to `end`. Returns an offset before which every message is dispatched.

@@ -1,11 +1,17 @@
-//! The messages of one group, and who has them.
+//! The shard leader's delivery state for one shared subscription (a *group*): which node holds
+//! which message.
 //!
 //! ```text
-//! next ── dealt ──> taken ── the node says that it is done ──> gone
-//!   ^                 |
-//!   |                 `── the node does not have it any more ──> back ── dealt ──> taken
-//!   `── all before the first of them is done, and the cluster is told so
+//! undispatched ── assign ──> in flight ── node acks ──> done
+//!                             |     ^
+//!     node releases it, goes  |     | assign
+//!     down or is overdue      v     |
+//!                           redelivery
 //! ```
+//!
+//! Each fetch lists all messages that the node holds, so a new leader rebuilds this state from the
+//! fetches. Only the offset of the oldest unacknowledged message is checkpointed to the cluster
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,306 +25,350 @@ use tokio::time::Instant;
 use crate::message_log::filter_set::FilterSet;
 use crate::message_log::shared::consumers::Consumers;
 
-/// When so many others of the group were dealt since, and it has taken so long, a message is somebody
-/// else's, whatever its node says.
-const OVERDUE: u64 = 50_000;
-const LONG: Duration = Duration::from_secs(60);
-/// After so many, however short that was: nodes keep in mind what is done, as long as something before
-/// it is not.
-const TOO_MANY: u64 = 250_000;
-/// With so many dealt since the first that is not done, nothing more is.
-const STUCK: u64 = 500_000;
+/// The oldest unacknowledged message is recalled from its node and reassigned once this many others
+/// have been dispatched and `OVERDUE_AGE` has passed.
+const OVERDUE_MESSAGES: u64 = 50_000;
+const OVERDUE_AGE: Duration = Duration::from_secs(60);
+/// After this many dispatches it is recalled regardless of age, because nodes must remember every
+/// ack beyond the oldest unacknowledged message.
+const FORCED_RECALL_MESSAGES: u64 = 250_000;
+/// Dispatch pauses once this many messages have been dispatched behind the oldest unacknowledged
+/// one.
+const MAX_DISPATCH_WINDOW: u64 = 500_000;
 
-/// The messages of one group.
+/// Tracks the dispatch and acknowledgement of one group's messages in one shard.
 pub(crate) struct GroupDeliveryState {
-    wanted: FilterSet,
-    since: Revision,
-    /// The last question of each node.
-    asked: BTreeMap<NodeId, (Incarnation, u64)>,
-    /// When it deals, whoever has not said a word. None from then on.
-    opens: Option<Instant>,
-    /// Who has said what it has.
-    heard: BTreeSet<NodeId>,
-    /// The last leader may have dealt those before it.
-    inherited: Offset,
+    filters: FilterSet,
+    /// The cluster revision at which the group was created. Messages routed earlier are skipped.
+    created_revision: Revision,
+    /// The incarnation and sequence number of each node's latest fetch.
+    latest_fetch: BTreeMap<NodeId, (Incarnation, u64)>,
+    /// After a leader change, dispatch waits until all member nodes have reported what they hold,
+    /// or until this deadline. `None` once dispatch has started.
+    recovery_deadline: Option<Instant>,
+    /// The nodes that have reported during recovery.
+    reported_nodes: BTreeSet<NodeId>,
+    /// The previous leader may have dispatched messages before this offset.
+    inherited_end: Offset,
     /// Every message before this offset has been dispatched.
     next: Offset,
     consumers: Consumers,
-    taken: BTreeMap<Offset, Origin>,
-    back: BTreeSet<Offset>,
-    /// Done all the same, from `next` on.
-    done: BTreeSet<Offset>,
-    /// How many were dealt.
-    count: u64,
-    first: First,
-    /// Those before it were taken from whoever had them for long.
-    recalled: Offset,
-    /// The cluster knows that all before it are done.
-    pub(crate) noted: Offset,
-    /// Something was dealt since then, or was not done by then.
-    is_noteworthy: bool,
+    /// Unacknowledged messages and the nodes that hold them.
+    in_flight: BTreeMap<Offset, Origin>,
+    /// Messages taken back from their nodes, to be assigned again.
+    redelivery: BTreeSet<Offset>,
+    /// Acknowledged messages at or after `next`, which must not be dispatched again.
+    acked: BTreeSet<Offset>,
+    /// The total number of assignments.
+    dispatch_count: u64,
+    oldest: OldestUnacked,
+    /// Messages before this offset were recalled as overdue; a node's claim to hold one is ignored.
+    recalled_before: Offset,
+    /// The group's cursor in the cluster state.
+    pub(crate) committed: Offset,
+    /// Whether messages were dispatched since the last checkpoint, or were unacknowledged at that
+    /// time.
+    needs_checkpoint: bool,
 }
 
-/// The first message that is not done.
-struct First {
-    number: Offset,
-    /// How many were dealt when it became that.
-    count: u64,
-    /// Since then, or since it was taken from somebody: when that was, how many there were, and where
-    /// the others began.
-    since: Instant,
-    count_since: u64,
-    next: Offset,
+/// The oldest unacknowledged message, and how long it has been holding the group back.
+struct OldestUnacked {
+    offset: Offset,
+    /// The dispatch count when it became the oldest.
+    initial_count: u64,
+    /// When it became the oldest or was last recalled.
+    timer_start: Instant,
+    /// The dispatch count at `timer_start`.
+    timer_start_count: u64,
+    /// The scan position at `timer_start`. A recall applies to all messages before it.
+    recall_before: Offset,
 }
 
-impl First {
-    fn new(number: Offset, next: Offset, count: u64) -> Self {
+impl OldestUnacked {
+    fn new(offset: Offset, recall_before: Offset, dispatch_count: u64) -> Self {
         Self {
-            number,
-            count,
-            since: Instant::now(),
-            count_since: count,
-            next,
+            offset,
+            initial_count: dispatch_count,
+            timer_start: Instant::now(),
+            timer_start_count: dispatch_count,
+            recall_before,
         }
     }
 
-    fn is_overdue(&self, count: u64) -> bool {
-        let later = count - self.count_since;
-        later >= TOO_MANY || later >= OVERDUE && self.is_long_ago()
+    fn is_overdue(&self, dispatch_count: u64) -> bool {
+        let dispatched_since = dispatch_count - self.timer_start_count;
+        dispatched_since >= FORCED_RECALL_MESSAGES
+            || dispatched_since >= OVERDUE_MESSAGES && self.is_old()
     }
 
-    fn is_long_ago(&self) -> bool {
-        self.since.elapsed() >= LONG
+    fn is_old(&self) -> bool {
+        self.timer_start.elapsed() >= OVERDUE_AGE
     }
 }
 
 impl GroupDeliveryState {
-    pub(crate) fn new(group: &TopicFilter, stand: &GroupCursor, opens: Option<Instant>) -> Self {
+    pub(crate) fn new(
+        group: &TopicFilter,
+        cursor: &GroupCursor,
+        recovery_deadline: Option<Instant>,
+    ) -> Self {
         Self {
-            wanted: FilterSet::new(&[group.unshared()]),
-            since: stand.since,
-            asked: BTreeMap::new(),
-            opens,
-            heard: BTreeSet::new(),
-            inherited: Offset::default(),
-            next: stand.next,
+            filters: FilterSet::new(&[group.unshared()]),
+            created_revision: cursor.since,
+            latest_fetch: BTreeMap::new(),
+            recovery_deadline,
+            reported_nodes: BTreeSet::new(),
+            inherited_end: Offset::default(),
+            next: cursor.next,
             consumers: Consumers::default(),
-            taken: BTreeMap::new(),
-            back: BTreeSet::new(),
-            done: BTreeSet::new(),
-            count: 0,
-            first: First::new(stand.next, stand.next, 0),
-            recalled: Offset::default(),
-            noted: stand.next,
-            is_noteworthy: false,
+            in_flight: BTreeMap::new(),
+            redelivery: BTreeSet::new(),
+            acked: BTreeSet::new(),
+            dispatch_count: 0,
+            oldest: OldestUnacked::new(cursor.next, cursor.next, 0),
+            recalled_before: Offset::default(),
+            committed: cursor.next,
+            needs_checkpoint: false,
         }
     }
 
-    /// Whether the node has not asked again since: then it does not wait for the answer, and would
-    /// never say what became of the messages in it.
-    pub(crate) fn is_latest(&mut self, take: &GroupFetchRequest) -> bool {
-        let asked = (take.by.incarnation, take.wish.number);
-        let latest = self.asked.entry(take.by.node).or_insert(asked);
-        *latest = asked.max(*latest);
-        *latest == asked
+    /// Records the fetch and returns whether it is the node's latest. A node ignores the response
+    /// to a superseded fetch, so no messages may be assigned to one.
+    pub(crate) fn is_latest(&mut self, request: &GroupFetchRequest) -> bool {
+        let fetch_id = (request.origin.incarnation, request.fetch.sequence);
+        let latest = self
+            .latest_fetch
+            .entry(request.origin.node)
+            .or_insert(fetch_id);
+        *latest = fetch_id.max(*latest);
+        *latest == fetch_id
     }
 
-    /// What a node says of its messages, `end` being after the last one that there is. Returns whether
-    /// it has let go of any.
-    pub(crate) fn hear(&mut self, take: &GroupFetchRequest, end: Offset) -> bool {
-        for number in take.wish.done.iter().filter(|number| **number < end) {
-            self.taken.remove(number);
-            self.back.remove(number);
-            if *number >= self.next {
-                self.done.insert(*number);
+    /// Applies the acked and in-flight offsets that a fetch reports, ignoring those beyond
+    /// `log_end`. Returns whether the node released messages without acknowledging them.
+    pub(crate) fn apply_report(&mut self, request: &GroupFetchRequest, log_end: Offset) -> bool {
+        for offset in request
+            .fetch
+            .acked
+            .iter()
+            .filter(|offset| **offset < log_end)
+        {
+            self.in_flight.remove(offset);
+            self.redelivery.remove(offset);
+            if *offset >= self.next {
+                self.acked.insert(*offset);
             }
         }
-        let by = take.by;
-        let held = take.wish.held.iter().filter(|number| **number < end);
+        let holder = request.origin;
+        let held = request
+            .fetch
+            .in_flight
+            .iter()
+            .filter(|offset| **offset < log_end);
         let held: BTreeSet<Offset> = held.copied().collect();
-        let has_lost = self.take_back(|number, of| of.node == by.node && !held.contains(&number));
-        for number in held {
-            if number < self.recalled {
+        let has_released =
+            self.requeue(|offset, owner| owner.node == holder.node && !held.contains(&offset));
+        for offset in held {
+            if offset < self.recalled_before {
                 continue;
             }
-            // What the last leader dealt, or was taken for lost.
-            if self.back.remove(&number) || number >= self.next {
-                self.taken.entry(number).or_insert(by);
+            // The previous leader assigned this message, or it was requeued although the node still
+            // holds it.
+            if self.redelivery.remove(&offset) || offset >= self.next {
+                self.in_flight.entry(offset).or_insert(holder);
             }
         }
-        if take.wish.affinity.is_none() {
-            self.consumers.remove(by.node);
-        } else if take.wish.room > 0 || self.taken.values().any(|holder| *holder == by) {
-            self.consumers.refresh(by.node, Instant::now());
+        if request.fetch.affinity.is_none() {
+            self.consumers.remove(holder.node);
+        } else if request.fetch.capacity > 0
+            || self.in_flight.values().any(|owner| *owner == holder)
+        {
+            self.consumers.refresh(holder.node, Instant::now());
         }
-        has_lost
+        has_released
     }
 
-    /// That node has said all that the last leader may not have known.
-    pub(crate) fn note_heard(&mut self, node: NodeId) {
-        if self.opens.is_some() {
-            self.heard.insert(node);
+    /// Records that `node` has sent its full state to this leader.
+    pub(crate) fn mark_reported(&mut self, node: NodeId) {
+        if self.recovery_deadline.is_some() {
+            self.reported_nodes.insert(node);
         }
     }
 
-    /// Those nodes are gone. Returns whether they had any messages.
-    pub(crate) fn lose(&mut self, is_gone: impl Fn(Origin) -> bool) -> bool {
-        self.take_back(|_, by| is_gone(by))
+    /// Requeues the messages held by nodes that are down. Returns whether there were any.
+    pub(crate) fn requeue_from_nodes(&mut self, is_down: impl Fn(Origin) -> bool) -> bool {
+        self.requeue(|_, holder| is_down(holder))
     }
 
-    fn take_back(&mut self, is_lost: impl Fn(Offset, Origin) -> bool) -> bool {
-        let before = self.taken.len();
-        let (taken, back) = (&mut self.taken, &mut self.back);
-        taken.retain(|number, by| {
-            let is_lost = is_lost(*number, *by);
-            back.extend(is_lost.then_some(*number));
-            !is_lost
+    fn requeue(&mut self, should_requeue: impl Fn(Offset, Origin) -> bool) -> bool {
+        let before = self.in_flight.len();
+        let (in_flight, redelivery) = (&mut self.in_flight, &mut self.redelivery);
+        in_flight.retain(|offset, holder| {
+            let should_requeue = should_requeue(*offset, *holder);
+            redelivery.extend(should_requeue.then_some(*offset));
+            !should_requeue
         });
-        self.taken.len() < before
+        self.in_flight.len() < before
     }
 
-    /// Whether it deals: not before all have said what they have. `end` is after the last message that
-    /// there is, and `may_have` the nodes that may have some.
-    pub(crate) fn is_open(&mut self, end: Offset, may_have: impl FnOnce() -> Vec<NodeId>) -> bool {
-        let Some(opens) = self.opens else {
+    /// Whether dispatch may start after a leader change: all `member_nodes` have reported, or the
+    /// recovery deadline has passed.
+    pub(crate) fn poll_recovered(
+        &mut self,
+        log_end: Offset,
+        member_nodes: impl FnOnce() -> Vec<NodeId>,
+    ) -> bool {
+        let Some(deadline) = self.recovery_deadline else {
             return true;
         };
-        let is_open =
-            opens <= Instant::now() || may_have().iter().all(|it| self.heard.contains(it));
-        if is_open {
-            self.opens = None;
-            self.inherited = end;
+        let is_recovered = deadline <= Instant::now()
+            || member_nodes()
+                .iter()
+                .all(|node| self.reported_nodes.contains(node));
+        if is_recovered {
+            self.recovery_deadline = None;
+            self.inherited_end = log_end;
         }
-        is_open
+        is_recovered
     }
 
     /// Where to scan for the polling node, and whether the scan is for redeliveries. `None` while
     /// the group is too far ahead of its oldest unacknowledged message.
-    pub(crate) fn scan_start(&mut self, take: &GroupFetchRequest) -> Option<(Offset, bool)> {
-        let is_busy = |node| self.taken.values().any(|holder| holder.node == node);
+    pub(crate) fn scan_start(&mut self, request: &GroupFetchRequest) -> Option<(Offset, bool)> {
+        let is_busy = |node| self.in_flight.values().any(|owner| owner.node == node);
         self.consumers.expire(Instant::now(), is_busy);
-        Some(match self.look_from(&take.wish.held)? {
-            (from, false) => (from.max(self.consumers.cursor(take.by.node)), false),
-            redelivery => redelivery,
+        Some(match self.group_scan_start(&request.fetch.in_flight)? {
+            (from, false) => (from.max(self.consumers.cursor(request.origin.node)), false),
+            start => start,
         })
     }
 
-    /// From where on to look for messages for a node that has those, and whether they have come back.
-    /// None if others have too many.
-    fn look_from(&mut self, held: &[Offset]) -> Option<(Offset, bool)> {
-        let end = self.end();
+    /// Like `scan_start`, but without the node's affinity cursor. Recalls overdue messages first. A
+    /// redelivery is never offered to a node that still has it in `held`.
+    fn group_scan_start(&mut self, held: &[Offset]) -> Option<(Offset, bool)> {
+        let cursor = self.ack_cursor();
         // A stalled consumer holds `next` back, but its messages must still become overdue.
         let scanned = self.next.max(self.consumers.max_cursor());
-        if end != self.first.number {
-            self.first = First::new(end, scanned, self.count);
-        } else if self.first.is_overdue(self.count) || self.is_stuck() && self.first.is_long_ago() {
-            let (count, overdue) = (self.first.count, self.first.next);
-            self.recalled = overdue;
-            self.take_back(|number, _| number < overdue);
-            self.first = First {
-                count,
-                ..First::new(end, scanned, self.count)
+        if cursor != self.oldest.offset {
+            self.oldest = OldestUnacked::new(cursor, scanned, self.dispatch_count);
+        } else if self.oldest.is_overdue(self.dispatch_count)
+            || self.is_window_full() && self.oldest.is_old()
+        {
+            let (initial_count, recall_before) =
+                (self.oldest.initial_count, self.oldest.recall_before);
+            self.recalled_before = recall_before;
+            self.requeue(|offset, _| offset < recall_before);
+            self.oldest = OldestUnacked {
+                initial_count,
+                ..OldestUnacked::new(cursor, scanned, self.dispatch_count)
             };
         }
-        let mut back = self.back.iter();
-        if let Some(first) = back.find(|number| held.binary_search(number).is_err()) {
-            return Some((*first, true));
+        let mut pending = self.redelivery.iter();
+        if let Some(offset) = pending.find(|offset| held.binary_search(offset).is_err()) {
+            return Some((*offset, true));
         }
-        (!self.is_stuck()).then_some((self.next, false))
+        (!self.is_window_full()).then_some((self.next, false))
     }
 
-    const fn is_stuck(&self) -> bool {
-        self.count - self.first.count > STUCK
+    const fn is_window_full(&self) -> bool {
+        self.dispatch_count - self.oldest.initial_count > MAX_DISPATCH_WINDOW
     }
 
-    /// Whether somebody may have had the messages there.
-    pub(crate) fn is_again(&self, (from, is_back): (Offset, bool)) -> bool {
-        is_back || from < self.inherited
+    /// Whether messages from this scan start may have been delivered before.
+    pub(crate) fn may_be_duplicate(&self, (from, is_redelivery): (Offset, bool)) -> bool {
+        is_redelivery || from < self.inherited_end
     }
 
-    pub(crate) const fn wanted(&mut self) -> &mut FilterSet {
-        &mut self.wanted
+    pub(crate) const fn filters(&mut self) -> &mut FilterSet {
+        &mut self.filters
     }
 
-    /// Gives a node as many of the messages as it has room for. `found` is what there is from there
-    /// on.
-    pub(crate) fn deal(
+    /// Assigns messages from `candidates`, the result of a scan, to the requesting node, up to its
+    /// capacity.
+    pub(crate) fn assign(
         &mut self,
-        found: &MessageBatch,
-        is_back: bool,
-        take: &GroupFetchRequest,
+        candidates: &MessageBatch,
+        is_redelivery: bool,
+        request: &GroupFetchRequest,
     ) -> MessageBatch {
-        let mut dealt = MessageBatchWriter::default();
-        let (mut count, mut end) = (0, found.next);
-        for message in found.messages() {
-            let number = message.number;
-            let is_due = match is_back {
+        let mut assigned = MessageBatchWriter::default();
+        let (mut assigned_count, mut scanned_to) = (0, candidates.next);
+        for message in candidates.messages() {
+            let offset = message.offset;
+            let is_assignable = match is_redelivery {
                 true => {
-                    self.back.contains(&number) && take.wish.held.binary_search(&number).is_err()
+                    self.redelivery.contains(&offset)
+                        && request.fetch.in_flight.binary_search(&offset).is_err()
                 }
-                false => !self.done.contains(&number) && !self.taken.contains_key(&number),
+                false => !self.acked.contains(&offset) && !self.in_flight.contains_key(&offset),
             };
-            if message.view < self.since {
+            if message.view_revision < self.created_revision {
                 continue;
             }
-            if !is_due {
-                // The last leader has dealt it, and may not have noted what became of it.
-                self.is_noteworthy |= !is_back;
+            if !is_assignable {
+                // The previous leader assigned this message and may not have checkpointed the
+                // result.
+                self.needs_checkpoint |= !is_redelivery;
                 continue;
             }
             // Any node may take a redelivery: the assigned one has already failed to deliver it.
-            if !is_back && !self.consumers.is_assigned(take, &message) {
+            if !is_redelivery && !self.consumers.is_assigned(request, &message) {
                 continue;
             }
-            if count == take.wish.room {
-                end = number;
+            if assigned_count == request.fetch.capacity {
+                scanned_to = offset;
                 break;
             }
-            count += 1;
-            self.count += 1;
-            self.is_noteworthy = true;
-            dealt.add(&message);
-            self.taken.insert(number, take.by);
-            self.back.remove(&number);
+            assigned_count += 1;
+            self.dispatch_count += 1;
+            self.needs_checkpoint = true;
+            assigned.add(&message);
+            self.in_flight.insert(offset, request.origin);
+            self.redelivery.remove(&offset);
         }
-        if is_back {
-            // What is not in the log is not needed any more.
-            let held = &take.wish.held;
-            self.back
-                .retain(|number| *number >= end || held.binary_search(number).is_ok());
+        if is_redelivery {
+            // Redeliveries that the scan passed without finding them have been trimmed from the
+            // log.
+            let held = &request.fetch.in_flight;
+            self.redelivery
+                .retain(|offset| *offset >= scanned_to || held.binary_search(offset).is_ok());
         } else {
-            self.next = self.next.max(self.consumers.advance(take.by.node, end));
-            self.done = self.done.split_off(&self.next);
+            self.next = self
+                .next
+                .max(self.consumers.advance(request.origin.node, scanned_to));
+            self.acked = self.acked.split_off(&self.next);
         }
-        dealt.finish(end)
+        assigned.finish(scanned_to)
     }
 
-    /// How far the group is, if the cluster should know. It need not for a group that nothing comes for.
-    pub(crate) fn news(&mut self) -> Option<Offset> {
-        let end = self.end();
-        let is_news = self.is_noteworthy && end > self.noted;
-        if is_news {
+    /// Returns the cursor to commit, if it has advanced. An idle group needs no checkpoint, even if
+    /// its scan has moved on.
+    pub(crate) fn take_checkpoint(&mut self) -> Option<Offset> {
+        let cursor = self.ack_cursor();
+        let is_due = self.needs_checkpoint && cursor > self.committed;
+        if is_due {
             // Consumers may be ahead of `next`.
-            self.is_noteworthy = end < self.next || !self.taken.is_empty() || !self.done.is_empty();
+            self.needs_checkpoint =
+                cursor < self.next || !self.in_flight.is_empty() || !self.acked.is_empty();
         }
-        is_news.then_some(end)
+        is_due.then_some(cursor)
     }
 
-    /// The cluster was not told.
-    pub(crate) const fn note_again(&mut self) {
-        self.is_noteworthy = true;
+    /// Called when committing a checkpoint failed.
+    pub(crate) const fn retry_checkpoint(&mut self) {
+        self.needs_checkpoint = true;
     }
 
-    /// As if all that was dealt were done.
-    pub(crate) fn let_go(&mut self) {
-        self.taken.clear();
+    /// Treats all in-flight messages as acknowledged. Used only to inject a bug in tests.
+    pub(crate) fn forget_in_flight(&mut self) {
+        self.in_flight.clear();
     }
 
-    /// All before it are done.
-    pub(crate) fn end(&self) -> Offset {
-        let taken = self.taken.keys().next();
-        let open = taken.into_iter().chain(self.back.first());
-        open.copied().fold(self.next, Offset::min)
+    /// The offset before which all messages are acknowledged.
+    pub(crate) fn ack_cursor(&self) -> Offset {
+        let in_flight = self.in_flight.keys().next();
+        let unacked = in_flight.into_iter().chain(self.redelivery.first());
+        unacked.copied().fold(self.next, Offset::min)
     }
 }
 
@@ -336,250 +386,264 @@ mod tests {
     use crate::message_log::shared::dispatcher::SharedDispatcher;
 
     const GROUP: &str = "$share/g/t";
-    const FAR: Offset = Offset::new(1_000_000);
+    const LOG_END: Offset = Offset::new(1_000_000);
 
-    fn number(number: u64) -> Offset {
-        Offset::new(number)
+    fn offset(offset: u64) -> Offset {
+        Offset::new(offset)
     }
 
-    /// Of a group that begins with the entry 3.
-    fn deck(known: u64) -> GroupDeliveryState {
-        let (dealer, group) = (
+    /// State for a group created at revision 3, on a leader whose term began at `term_revision`.
+    fn new_state(term_revision: u64) -> GroupDeliveryState {
+        let (dispatcher, group) = (
             SharedDispatcher::default(),
             TopicFilter::new(GROUP).unwrap(),
         );
-        dealer.lead(1, Revision::new(known));
-        let stand = GroupCursor {
+        dispatcher.start_term(1, Revision::new(term_revision));
+        let cursor = GroupCursor {
             since: Revision::new(3),
-            next: number(0),
+            next: offset(0),
         };
-        assert!(dealer.deck(2, &group, &stand).is_none());
-        let deck = dealer.deck(1, &group, &stand).unwrap();
-        dealer.forget(&group);
-        Arc::into_inner(deck).unwrap().into_inner()
+        assert!(dispatcher.get_or_create(2, &group, &cursor).is_none());
+        let state = dispatcher.get_or_create(1, &group, &cursor).unwrap();
+        dispatcher.remove(&group);
+        Arc::into_inner(state).unwrap().into_inner()
     }
 
-    fn take(node: u64, held: &[u64], done: &[u64], room: u32) -> GroupFetchRequest {
-        let numbers = |all: &[u64]| all.iter().copied().map(number).collect();
+    fn fetch(node: u64, held: &[u64], acked: &[u64], capacity: u32) -> GroupFetchRequest {
+        let offsets = |values: &[u64]| values.iter().copied().map(offset).collect();
         GroupFetchRequest {
-            by: Origin {
+            origin: Origin {
                 node: NodeId::new(node),
                 incarnation: Incarnation::new(1),
             },
-            wish: GroupFetch {
+            fetch: GroupFetch {
                 shard: 0,
                 group: TopicFilter::new(GROUP).unwrap(),
-                known: Revision::default(),
-                dealer: 1,
-                done: numbers(done),
-                held: numbers(held),
-                room,
+                min_revision: Revision::default(),
+                leader_term: 1,
+                acked: offsets(acked),
+                in_flight: offsets(held),
+                capacity,
                 affinity: None,
-                number: 0,
+                sequence: 0,
             },
         }
     }
 
-    /// The log has so many messages, each third of them older than the group.
-    fn ask(deck: &mut GroupDeliveryState, take: &GroupFetchRequest, end: u64) -> Vec<u64> {
-        deck.hear(take, number(end));
-        let Some((from, is_back)) = deck.scan_start(take) else {
+    /// Serves a fetch from a log of `log_end` messages, every third of which predates the group.
+    /// Returns the assigned offsets.
+    fn serve(
+        state: &mut GroupDeliveryState,
+        request: &GroupFetchRequest,
+        log_end: u64,
+    ) -> Vec<u64> {
+        state.apply_report(request, offset(log_end));
+        let Some((from, is_redelivery)) = state.scan_start(request) else {
             return Vec::new();
         };
-        let mut found = MessageBatchWriter::default();
-        for at in from.get()..end {
+        let mut candidates = MessageBatchWriter::default();
+        for position in from.get()..log_end {
             let content = Record {
                 qos: QoS::AtLeastOnce,
                 retain: false,
-                publisher: Some(ClientHash(at)),
+                publisher: Some(ClientHash(position)),
                 expires: None,
                 properties: b"",
                 payload: b"",
             };
-            found.add(&FetchedMessage {
-                number: number(at),
-                view: Revision::new(if at % 3 == 0 { 2 } else { 4 }),
+            candidates.add(&FetchedMessage {
+                offset: offset(position),
+                view_revision: Revision::new(if position % 3 == 0 { 2 } else { 4 }),
                 time: Timestamp::default(),
                 topic: "t",
-                rest: &content.to_bytes(),
+                body: &content.to_bytes(),
             });
         }
-        let dealt = deck.deal(&found.finish(number(end)), is_back, take);
-        dealt.messages().map(|it| it.number.get()).collect()
+        let assigned = state.assign(&candidates.finish(offset(log_end)), is_redelivery, request);
+        assigned
+            .messages()
+            .map(|message| message.offset.get())
+            .collect()
     }
 
     #[test]
-    fn who_has_asked_again_gets_no_earlier_answer() {
-        let mut deck = deck(2);
-        let mut first = take(1, &[], &[], 2);
+    fn newer_fetch_supersedes_older_one() {
+        let mut state = new_state(2);
+        let mut first = fetch(1, &[], &[], 2);
         let mut second = first.clone();
-        (first.wish.number, second.wish.number) = (1, 2);
-        assert!(deck.is_latest(&first) && deck.is_latest(&first));
-        assert!(deck.is_latest(&second) && !deck.is_latest(&first));
-        assert!(deck.is_latest(&take(2, &[], &[], 2)));
-        // In another life it begins anew.
-        first.by.incarnation = Incarnation::new(2);
-        assert!(deck.is_latest(&first));
+        (first.fetch.sequence, second.fetch.sequence) = (1, 2);
+        assert!(state.is_latest(&first) && state.is_latest(&first));
+        assert!(state.is_latest(&second) && !state.is_latest(&first));
+        assert!(state.is_latest(&fetch(2, &[], &[], 2)));
+        // A new incarnation restarts its sequence numbers.
+        first.origin.incarnation = Incarnation::new(2);
+        assert!(state.is_latest(&first));
     }
 
     #[test]
-    fn each_message_is_somebodys_until_it_is_done() {
-        let mut deck = deck(2);
-        assert!(deck.is_open(number(10), || vec![NodeId::new(1)]));
-        assert_eq!(ask(&mut deck, &take(1, &[], &[], 2), 10), [1, 2]);
-        assert_eq!(ask(&mut deck, &take(2, &[], &[], 2), 10), [4, 5]);
-        assert_eq!((deck.end(), deck.next), (number(1), number(7)));
-        assert_eq!(deck.news(), Some(number(1)));
-        deck.noted = number(1);
-        assert_eq!(deck.news(), None);
-        assert!(!deck.hear(&take(1, &[1], &[2], 0), FAR));
-        // It has let go of one, which is dealt before all others, and once.
-        assert!(deck.hear(&take(1, &[], &[], 0), FAR));
-        assert_eq!(ask(&mut deck, &take(2, &[], &[4, 5], 9), 10), [1]);
-        assert_eq!(ask(&mut deck, &take(2, &[1], &[], 9), 10), [7, 8]);
-        let second = take(2, &[], &[], 0).by;
-        assert!(deck.lose(|by| by == second));
-        assert_eq!(ask(&mut deck, &take(1, &[], &[], 2), 10), [1, 7]);
-        assert_eq!(ask(&mut deck, &take(1, &[1, 7], &[], 2), 10), [8]);
-        deck.hear(&take(1, &[], &[1, 7, 8], 0), FAR);
-        assert_eq!(deck.news(), Some(number(10)));
-        deck.noted = number(10);
-        // Nothing of what has come is for the group.
-        assert_eq!(ask(&mut deck, &take(1, &[], &[], 9), 10), [0; 0]);
-        deck.next = number(12);
-        assert_eq!(deck.news(), None);
+    fn message_has_one_holder_until_acked() {
+        let mut state = new_state(2);
+        assert!(state.poll_recovered(offset(10), || vec![NodeId::new(1)]));
+        assert_eq!(serve(&mut state, &fetch(1, &[], &[], 2), 10), [1, 2]);
+        assert_eq!(serve(&mut state, &fetch(2, &[], &[], 2), 10), [4, 5]);
+        assert_eq!((state.ack_cursor(), state.next), (offset(1), offset(7)));
+        assert_eq!(state.take_checkpoint(), Some(offset(1)));
+        state.committed = offset(1);
+        assert_eq!(state.take_checkpoint(), None);
+        assert!(!state.apply_report(&fetch(1, &[1], &[2], 0), LOG_END));
+        // Node 1 releases a message, which is redelivered once and before any new ones.
+        assert!(state.apply_report(&fetch(1, &[], &[], 0), LOG_END));
+        assert_eq!(serve(&mut state, &fetch(2, &[], &[4, 5], 9), 10), [1]);
+        assert_eq!(serve(&mut state, &fetch(2, &[1], &[], 9), 10), [7, 8]);
+        let second = fetch(2, &[], &[], 0).origin;
+        assert!(state.requeue_from_nodes(|holder| holder == second));
+        assert_eq!(serve(&mut state, &fetch(1, &[], &[], 2), 10), [1, 7]);
+        assert_eq!(serve(&mut state, &fetch(1, &[1, 7], &[], 2), 10), [8]);
+        state.apply_report(&fetch(1, &[], &[1, 7, 8], 0), LOG_END);
+        assert_eq!(state.take_checkpoint(), Some(offset(10)));
+        state.committed = offset(10);
+        // The scan advances without finding anything for the group, so no checkpoint is due.
+        assert_eq!(serve(&mut state, &fetch(1, &[], &[], 9), 10), [0; 0]);
+        state.next = offset(12);
+        assert_eq!(state.take_checkpoint(), None);
     }
 
     #[test]
-    fn a_new_leader_goes_by_what_nodes_say() {
-        let mut deck = deck(3);
+    fn new_leader_recovers_from_node_reports() {
+        let mut state = new_state(3);
         let nodes = [1, 2].map(NodeId::new);
-        let may_have = || nodes.to_vec();
-        assert!(!deck.is_open(number(9), may_have));
-        deck.hear(&take(1, &[2], &[1], 0), FAR);
-        deck.note_heard(nodes[0]);
-        assert!(!deck.is_open(number(9), may_have));
-        deck.note_heard(nodes[1]);
-        assert!(deck.is_open(number(9), may_have));
-        let from = deck.look_from(&[]).unwrap();
-        assert!(deck.is_again(from));
-        assert_eq!(ask(&mut deck, &take(2, &[], &[5], 9), 10), [4, 7, 8]);
-        assert_eq!(deck.end(), number(2));
-        deck.hear(&take(1, &[], &[2], 0), FAR);
-        assert_eq!(deck.end(), number(4));
+        let member_nodes = || nodes.to_vec();
+        assert!(!state.poll_recovered(offset(9), member_nodes));
+        state.apply_report(&fetch(1, &[2], &[1], 0), LOG_END);
+        state.mark_reported(nodes[0]);
+        assert!(!state.poll_recovered(offset(9), member_nodes));
+        state.mark_reported(nodes[1]);
+        assert!(state.poll_recovered(offset(9), member_nodes));
+        let from = state.group_scan_start(&[]).unwrap();
+        assert!(state.may_be_duplicate(from));
+        assert_eq!(serve(&mut state, &fetch(2, &[], &[5], 9), 10), [4, 7, 8]);
+        assert_eq!(state.ack_cursor(), offset(2));
+        state.apply_report(&fetch(1, &[], &[2], 0), LOG_END);
+        assert_eq!(state.ack_cursor(), offset(4));
     }
 
-    /// It may be all that there is for the group for a long time, and the log is kept until then.
+    /// The group may get no further messages for a long time, and its cursor would block trimming
+    /// until then.
     #[test]
-    fn what_the_last_leader_has_dealt_is_noted() {
-        let mut deck = deck(2);
-        assert_eq!(ask(&mut deck, &take(1, &[2], &[1], 9), 3), [0; 0]);
-        assert_eq!(deck.news(), Some(number(2)));
-        deck.noted = number(2);
-        deck.hear(&take(1, &[], &[2], 9), FAR);
-        assert_eq!(deck.news(), Some(number(3)));
-    }
-
-    #[test]
-    fn what_is_not_in_the_log_any_more_holds_up_nobody() {
-        let mut deck = deck(2);
-        assert_eq!(ask(&mut deck, &take(1, &[], &[], 1), 10), [1]);
-        deck.hear(&take(1, &[], &[], 0), FAR);
-        let nothing = MessageBatch::nothing(number(6));
-        deck.deal(&nothing, true, &take(1, &[], &[], 9));
-        assert_eq!(deck.look_from(&[]), Some((number(2), false)));
+    fn messages_assigned_by_previous_leader_are_checkpointed() {
+        let mut state = new_state(2);
+        assert_eq!(serve(&mut state, &fetch(1, &[2], &[1], 9), 3), [0; 0]);
+        assert_eq!(state.take_checkpoint(), Some(offset(2)));
+        state.committed = offset(2);
+        state.apply_report(&fetch(1, &[], &[2], 9), LOG_END);
+        assert_eq!(state.take_checkpoint(), Some(offset(3)));
     }
 
     #[test]
-    fn who_keeps_a_message_for_ever_holds_up_nobody() {
-        let mut deck = deck(2);
-        assert_eq!(ask(&mut deck, &take(1, &[], &[], 1), 2), [1]);
-        // Two of three are for the group.
-        let far = TOO_MANY * 3 / 2 + 100;
-        let rest = ask(&mut deck, &take(2, &[], &[], u32::MAX), far);
-        deck.hear(&take(2, &[], &rest, 0), FAR);
-        assert_eq!(deck.end(), number(1));
-        // Whoever has it is not asked to take it again.
-        assert_eq!(ask(&mut deck, &take(1, &[1], &[], 9), far), [0; 0]);
-        assert_eq!(ask(&mut deck, &take(2, &[], &[], 9), far), [1]);
-        deck.hear(&take(1, &[1], &[], 9), FAR);
-        deck.hear(&take(2, &[], &[1], 9), FAR);
-        assert_eq!(deck.end(), number(far));
-        // If there is nobody else, not everything is kept in mind.
-        deck.taken.insert(number(far), take(1, &[], &[], 0).by);
-        deck.next = number(far + 1);
-        assert_eq!(deck.look_from(&[number(far)]), Some((deck.next, false)));
-        deck.count += STUCK + 1;
-        assert_eq!(deck.look_from(&[number(far)]), None);
+    fn trimmed_redelivery_does_not_block_the_group() {
+        let mut state = new_state(2);
+        assert_eq!(serve(&mut state, &fetch(1, &[], &[], 1), 10), [1]);
+        state.apply_report(&fetch(1, &[], &[], 0), LOG_END);
+        let empty = MessageBatch::empty(offset(6));
+        state.assign(&empty, true, &fetch(1, &[], &[], 9));
+        assert_eq!(state.group_scan_start(&[]), Some((offset(2), false)));
     }
 
-    /// Other messages of the log are no reason to hurry.
     #[test]
-    fn a_long_job_is_done_once() {
-        let mut deck = deck(2);
-        assert_eq!(ask(&mut deck, &take(1, &[], &[], 1), 2), [1]);
-        deck.next = number(10 * STUCK);
-        assert_eq!(ask(&mut deck, &take(2, &[], &[], 9), 2), [0; 0]);
-        deck.count += OVERDUE;
-        assert_eq!(ask(&mut deck, &take(2, &[], &[], 9), 2), [0; 0]);
-        deck.first.since -= LONG;
-        assert_eq!(ask(&mut deck, &take(2, &[], &[], 9), 2), [1]);
-        // From now on it is that node's.
-        deck.count += OVERDUE;
-        assert_eq!(ask(&mut deck, &take(3, &[], &[], 9), 2), [0; 0]);
+    fn message_that_is_never_acked_is_recalled() {
+        let mut state = new_state(2);
+        assert_eq!(serve(&mut state, &fetch(1, &[], &[], 1), 2), [1]);
+        // Two of every three messages are for the group.
+        let log_end = FORCED_RECALL_MESSAGES * 3 / 2 + 100;
+        let rest = serve(&mut state, &fetch(2, &[], &[], u32::MAX), log_end);
+        state.apply_report(&fetch(2, &[], &rest, 0), LOG_END);
+        assert_eq!(state.ack_cursor(), offset(1));
+        // The recalled message is not offered to the node that still holds it.
+        assert_eq!(serve(&mut state, &fetch(1, &[1], &[], 9), log_end), [0; 0]);
+        assert_eq!(serve(&mut state, &fetch(2, &[], &[], 9), log_end), [1]);
+        state.apply_report(&fetch(1, &[1], &[], 9), LOG_END);
+        state.apply_report(&fetch(2, &[], &[1], 9), LOG_END);
+        assert_eq!(state.ack_cursor(), offset(log_end));
+        // If no other node takes the message, dispatch pauses once the window is full.
+        state
+            .in_flight
+            .insert(offset(log_end), fetch(1, &[], &[], 0).origin);
+        state.next = offset(log_end + 1);
+        assert_eq!(
+            state.group_scan_start(&[offset(log_end)]),
+            Some((state.next, false))
+        );
+        state.dispatch_count += MAX_DISPATCH_WINDOW + 1;
+        assert_eq!(state.group_scan_start(&[offset(log_end)]), None);
     }
 
-    fn keyed(node: u64, held: &[u64], done: &[u64]) -> GroupFetchRequest {
-        let mut take = take(node, held, done, 99);
-        take.wish.affinity = Some(Affinity::Publisher);
-        take
+    /// Messages that are not for the group do not count towards a recall.
+    #[test]
+    fn slow_message_is_recalled_only_when_overdue() {
+        let mut state = new_state(2);
+        assert_eq!(serve(&mut state, &fetch(1, &[], &[], 1), 2), [1]);
+        state.next = offset(10 * MAX_DISPATCH_WINDOW);
+        assert_eq!(serve(&mut state, &fetch(2, &[], &[], 9), 2), [0; 0]);
+        state.dispatch_count += OVERDUE_MESSAGES;
+        assert_eq!(serve(&mut state, &fetch(2, &[], &[], 9), 2), [0; 0]);
+        state.oldest.timer_start -= OVERDUE_AGE;
+        assert_eq!(serve(&mut state, &fetch(2, &[], &[], 9), 2), [1]);
+        // The recall restarts the timer, so the new holder keeps the message.
+        state.dispatch_count += OVERDUE_MESSAGES;
+        assert_eq!(serve(&mut state, &fetch(3, &[], &[], 9), 2), [0; 0]);
+    }
+
+    fn keyed_fetch(node: u64, held: &[u64], acked: &[u64]) -> GroupFetchRequest {
+        let mut request = fetch(node, held, acked, 99);
+        request.fetch.affinity = Some(Affinity::Publisher);
+        request
     }
 
     /// A group with consumers 1 and 2, and the share of each among the first 40 messages.
     fn partitioned() -> (GroupDeliveryState, [Vec<u64>; 2]) {
-        let mut deck = deck(2);
+        let mut state = new_state(2);
         let nodes = [1, 2].map(NodeId::new);
         let shares = nodes.map(|node| {
-            deck.hear(&keyed(node.get(), &[], &[]), FAR);
-            let wanted = (0..40_u64).filter(|at| !at.is_multiple_of(3));
-            wanted
-                .filter(|at| RoutingKey(*at).node(nodes) == Some(node))
+            state.apply_report(&keyed_fetch(node.get(), &[], &[]), LOG_END);
+            let offsets = (0..40_u64).filter(|position| !position.is_multiple_of(3));
+            offsets
+                .filter(|position| RoutingKey(*position).select_node(nodes) == Some(node))
                 .collect()
         });
-        (deck, shares)
+        (state, shares)
     }
 
     #[test]
     fn affinity_reserves_messages_for_their_node() {
-        let (mut deck, [first, second]) = partitioned();
-        assert_eq!(ask(&mut deck, &keyed(1, &[], &[]), 40), first);
-        assert_eq!(ask(&mut deck, &keyed(1, &[], &first), 40), [0; 0]);
-        assert!(deck.end() <= number(second[0]));
-        assert_eq!(ask(&mut deck, &keyed(2, &[], &[]), 40), second);
-        deck.hear(&keyed(2, &[], &second), FAR);
-        assert_eq!(deck.news(), Some(number(40)));
+        let (mut state, [first, second]) = partitioned();
+        assert_eq!(serve(&mut state, &keyed_fetch(1, &[], &[]), 40), first);
+        assert_eq!(serve(&mut state, &keyed_fetch(1, &[], &first), 40), [0; 0]);
+        assert!(state.ack_cursor() <= offset(second[0]));
+        assert_eq!(serve(&mut state, &keyed_fetch(2, &[], &[]), 40), second);
+        state.apply_report(&keyed_fetch(2, &[], &second), LOG_END);
+        assert_eq!(state.take_checkpoint(), Some(offset(40)));
     }
 
     #[test]
     fn messages_are_recalled_from_a_consumer_that_never_scans() {
-        let (mut deck, [first, second]) = partitioned();
-        // Node 2 got this message from the previous leader and has no room for more.
-        deck.hear(&keyed(2, &second[..1], &[]), FAR);
-        assert_eq!(ask(&mut deck, &keyed(1, &[], &[]), 40), first);
+        let (mut state, [first, second]) = partitioned();
+        // Node 2 got this message from the previous leader and has no capacity for more.
+        state.apply_report(&keyed_fetch(2, &second[..1], &[]), LOG_END);
+        assert_eq!(serve(&mut state, &keyed_fetch(1, &[], &[]), 40), first);
         let mut recalled = Vec::new();
         for _ in 0..2 {
-            deck.count += TOO_MANY;
-            recalled.extend(ask(&mut deck, &keyed(1, &[], &first), 40));
+            state.dispatch_count += FORCED_RECALL_MESSAGES;
+            recalled.extend(serve(&mut state, &keyed_fetch(1, &[], &first), 40));
         }
         assert_eq!(recalled, second[..1]);
     }
 
     #[test]
     fn skipped_messages_are_reassigned_when_their_node_leaves() {
-        let (mut deck, [first, second]) = partitioned();
-        assert_eq!(ask(&mut deck, &keyed(1, &[], &[]), 40), first);
-        deck.hear(&take(2, &[], &[], 0), FAR);
-        let (done, held) = first.split_at(2);
-        assert_eq!(ask(&mut deck, &keyed(1, held, done), 40), second);
+        let (mut state, [first, second]) = partitioned();
+        assert_eq!(serve(&mut state, &keyed_fetch(1, &[], &[]), 40), first);
+        state.apply_report(&fetch(2, &[], &[], 0), LOG_END);
+        let (acked, held) = first.split_at(2);
+        assert_eq!(serve(&mut state, &keyed_fetch(1, held, acked), 40), second);
     }
 }

@@ -1,5 +1,6 @@
-//! Who has which message of a group. Only the leader of a shard deals, and what it knows of that ends
-//! with its term: the next one asks the nodes.
+//! Holds the delivery state of every shared subscription (*group*) on a shard's leader. The state
+//! is in memory only and valid for one Raft term; the next leader rebuilds it from the nodes' fetch
+//! requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,90 +14,95 @@ use tokio::time::Instant;
 
 use crate::message_log::shared::delivery_state::GroupDeliveryState;
 
-/// How long a new leader waits for nodes to say what they have had from the last one.
-const HEARING: Duration = Duration::from_secs(3);
+/// How long a new leader waits for nodes to report the messages they got from the previous one.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) type DeliveryStateHandle = Arc<tokio::sync::Mutex<GroupDeliveryState>>;
 
-/// The groups of one shard.
+/// The delivery state of all groups in one shard.
 #[derive(Default)]
 pub(crate) struct SharedDispatcher {
-    term: Mutex<Option<Term>>,
-    /// Something has come back that others may have.
-    pub(crate) has_back: Notify,
+    current: Mutex<Option<TermState>>,
+    /// Signalled when messages are requeued, to wake waiting fetches.
+    pub(crate) redelivery_ready: Notify,
 }
 
-struct Term {
-    number: u64,
-    begun: Instant,
-    /// Groups that began later were nobody else's.
-    known: Revision,
-    decks: BTreeMap<TopicFilter, DeliveryStateHandle>,
+struct TermState {
+    term: u64,
+    started_at: Instant,
+    /// The cluster revision when the term started. Groups created later had no previous leader and
+    /// need no recovery.
+    start_revision: Revision,
+    groups: BTreeMap<TopicFilter, DeliveryStateHandle>,
 }
 
 impl SharedDispatcher {
-    /// Whether this core is known to lead in that term.
-    pub(crate) fn leads(&self, number: u64) -> bool {
-        let term = self.lock();
-        term.as_ref().is_some_and(|term| term.number >= number)
+    /// Whether `start_term` has been called for this term or a later one.
+    pub(crate) fn has_started_term(&self, term: u64) -> bool {
+        let current = self.lock();
+        current.as_ref().is_some_and(|current| current.term >= term)
     }
 
-    /// It does, and nothing holds any more that was so in an earlier one. The cluster was as of that
-    /// entry at least.
-    pub(crate) fn lead(&self, number: u64, known: Revision) {
-        let mut term = self.lock();
-        if term.as_ref().is_none_or(|term| term.number < number) {
-            *term = Some(Term {
-                number,
-                begun: Instant::now(),
-                known,
-                decks: BTreeMap::new(),
+    /// Discards the state of earlier terms. `start_revision` must come from a linearizable read
+    /// made in this term.
+    pub(crate) fn start_term(&self, term: u64, start_revision: Revision) {
+        let mut current = self.lock();
+        if current.as_ref().is_none_or(|current| current.term < term) {
+            *current = Some(TermState {
+                term,
+                started_at: Instant::now(),
+                start_revision,
+                groups: BTreeMap::new(),
             });
         }
     }
 
-    /// None if the term is over.
-    pub(crate) fn deck(
+    /// Returns the group's delivery state, or `None` if `term` is not the current one.
+    pub(crate) fn get_or_create(
         &self,
-        number: u64,
+        term: u64,
         group: &TopicFilter,
-        stand: &GroupCursor,
+        cursor: &GroupCursor,
     ) -> Option<DeliveryStateHandle> {
-        let mut term = self.lock();
-        let term = term.as_mut().filter(|term| term.number == number)?;
-        let (begun, known) = (term.begun, term.known);
-        let deck = term.decks.entry(group.clone()).or_insert_with(|| {
-            let opens = (stand.since <= known).then(|| begun + HEARING);
+        let mut current = self.lock();
+        let current = current.as_mut().filter(|current| current.term == term)?;
+        let (started_at, start_revision) = (current.started_at, current.start_revision);
+        let state = current.groups.entry(group.clone()).or_insert_with(|| {
+            let recovery_deadline =
+                (cursor.since <= start_revision).then(|| started_at + RECOVERY_TIMEOUT);
             Arc::new(tokio::sync::Mutex::new(GroupDeliveryState::new(
-                group, stand, opens,
+                group,
+                cursor,
+                recovery_deadline,
             )))
         });
-        Some(Arc::clone(deck))
+        Some(Arc::clone(state))
     }
 
-    pub(crate) fn decks(&self) -> Vec<(TopicFilter, DeliveryStateHandle)> {
-        let term = self.lock();
-        let decks = term.iter().flat_map(|term| &term.decks);
-        decks
-            .map(|(group, deck)| (group.clone(), Arc::clone(deck)))
+    pub(crate) fn groups(&self) -> Vec<(TopicFilter, DeliveryStateHandle)> {
+        let current = self.lock();
+        let groups = current.iter().flat_map(|current| &current.groups);
+        groups
+            .map(|(group, state)| (group.clone(), Arc::clone(state)))
             .collect()
     }
 
-    /// How many there are.
-    pub(crate) fn groups(&self) -> u32 {
-        let term = self.lock();
-        term.as_ref().map_or(0, |term| term.decks.len() as u32)
+    pub(crate) fn group_count(&self) -> u32 {
+        let current = self.lock();
+        current
+            .as_ref()
+            .map_or(0, |current| current.groups.len() as u32)
     }
 
-    /// The group is no more.
-    pub(crate) fn forget(&self, group: &TopicFilter) {
-        if let Some(term) = &mut *self.lock() {
-            term.decks.remove(group);
+    /// Drops the state of a group that no longer exists.
+    pub(crate) fn remove(&self, group: &TopicFilter) {
+        if let Some(current) = &mut *self.lock() {
+            current.groups.remove(group);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Term>> {
-        // Nothing panics half-way while it is held.
-        self.term.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<TermState>> {
+        // No code panics in the middle of an update while holding this lock.
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

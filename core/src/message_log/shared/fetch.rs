@@ -1,5 +1,6 @@
-//! The leader's part in shared subscriptions: it deals the messages of a shard to the nodes that have
-//! members, and sees that the cluster knows how far each group is.
+//! Serves fetches for shared subscriptions (*groups*). The shard's leader assigns messages to the
+//! nodes that have members and checkpoints each group's cursor to the cluster state; other cores
+//! forward fetches to it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,167 +19,184 @@ use quorate_transport::Service;
 use tokio::time::Instant;
 
 use crate::api::control::ControlService;
-use crate::message_log::server::{HOLD, SEARCH, unreadable};
+use crate::message_log::server::{LONG_POLL_TIMEOUT, SCAN_TIME_LIMIT, read_failed};
 use crate::message_log::{DeliveryStateHandle, GroupDeliveryState, Shard};
 
-/// How long another core may take: it holds a question back when there is no news.
-const RELAY: Duration = Duration::from_millis(800);
-/// How long the leader may take to find a majority.
-const CONFIRM: Duration = Duration::from_millis(500);
-/// As long as it does not deal, it is looked so often whether it may.
-const LOOK: Duration = Duration::from_millis(50);
-/// Each message wakes all groups that wait, and most find nothing. With many groups, each looks less
-/// often: so long after the last time, for each group that there is.
-const GLANCE: Duration = Duration::from_micros(50);
-/// Timers know no less.
-const LEAST_PAUSE: Duration = Duration::from_millis(1);
-const MOST_PAUSE: Duration = Duration::from_millis(20);
-const NOTE: Duration = Duration::from_millis(300);
+/// Timeout for a fetch forwarded to the leader. Must exceed the leader's long-poll time.
+const FORWARD_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long the leader may take to confirm its leadership with a quorum.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a fetch checks whether dispatch, while paused, can resume.
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Every appended message wakes all waiting groups, and most find nothing. To bound that work, a
+/// fetch waits this long per group in the shard between scans.
+const SCAN_DELAY_PER_GROUP: Duration = Duration::from_micros(50);
+/// Shorter delays are below the timer resolution and are skipped.
+const MIN_SCAN_DELAY: Duration = Duration::from_millis(1);
+const MAX_SCAN_DELAY: Duration = Duration::from_millis(20);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(300);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Their names. The others wait for the next time.
-const NOTED_BYTES: usize = 1 << 20;
+/// Limits the total size of group names in one checkpoint. The remaining groups go into a later
+/// one.
+const MAX_CHECKPOINT_BYTES: usize = 1 << 20;
 
-/// What there is for the members that a group has at a node. `is_passed_on` if another core could not
-/// say.
-pub(crate) async fn take(
+/// Serves a fetch if this core leads the shard, and otherwise forwards it to the leader. A fetch is
+/// forwarded at most once.
+pub(crate) async fn serve(
     control: &ControlService,
     shard: &Shard,
-    take: GroupFetchRequest,
-    is_passed_on: bool,
+    request: GroupFetchRequest,
+    is_forwarded: bool,
 ) -> Result<LogResponse, FeedRefusal> {
-    if let Some(term) = shard.replica.led_term() {
-        confirm(shard).await?;
-        return deal(control, shard, term, &take)
+    if let Some(term) = shard.replica.leader_term() {
+        confirm_leadership(shard).await?;
+        return serve_as_leader(control, shard, term, &request)
             .await
-            .map(LogResponse::Dealt);
+            .map(LogResponse::Assigned);
     }
-    let nobody = || undecided("no core is known to lead the shard");
-    let leader = shard.replica.group().leader().filter(|_| !is_passed_on);
-    let (leader, transport) = leader.zip(control.transport.get()).ok_or_else(nobody)?;
-    let request = LogRequest::Take(take).encode();
-    let answer = transport.call(leader, Service::Log, request.into(), RELAY);
-    let answer = tokio::select! {
+    let no_leader = || unavailable("the shard has no known leader");
+    let leader = shard.replica.group().leader().filter(|_| !is_forwarded);
+    let (leader, transport) = leader.zip(control.transport.get()).ok_or_else(no_leader)?;
+    let encoded = LogRequest::FetchGroup(request).encode();
+    let response = transport.call(leader, Service::Log, encoded.into(), FORWARD_TIMEOUT);
+    let response = tokio::select! {
         biased;
-        answer = answer => answer.map_err(undecided)?,
-        () = shard.replica.group().another_leads(leader) => return Err(nobody()),
+        response = response => response.map_err(unavailable)?,
+        () = shard.replica.group().wait_for_other_leader(leader) => return Err(no_leader()),
     };
-    LogResponse::decode(&answer).map_err(undecided)
+    LogResponse::decode(&response).map_err(unavailable)
 }
 
-/// It may have been voted out, or know less than nodes have got from the leader before.
-async fn confirm(shard: &Shard) -> Result<(), FeedRefusal> {
-    let confirmed = tokio::time::timeout(CONFIRM, shard.replica.confirm_lead());
+/// Guards against a deposed leader, and against a new one that has not yet applied messages which
+/// its predecessor assigned.
+async fn confirm_leadership(shard: &Shard) -> Result<(), FeedRefusal> {
+    let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, shard.replica.confirm_leadership());
     match confirmed.await {
         Ok(Ok(())) => Ok(()),
-        _ => Err(undecided("this core may not lead the shard")),
+        _ => Err(unavailable(
+            "this core could not confirm that it leads the shard",
+        )),
     }
 }
 
-async fn deal(
+/// Applies the node's report, then long-polls for messages to assign to it.
+async fn serve_as_leader(
     control: &ControlService,
     shard: &Shard,
     term: u64,
-    take: &GroupFetchRequest,
+    request: &GroupFetchRequest,
 ) -> Result<Assignment, FeedRefusal> {
-    let until = Instant::now() + HOLD;
-    let (mut written, mut known) = (shard.replica.watch_applied(), control.core.watch_applied());
-    let is_known = known.wait_for(|applied| *applied > take.wish.known.get());
-    let is_known = tokio::time::timeout_at(until, is_known);
-    if !matches!(is_known.await, Ok(Ok(_))) {
-        return Err(undecided("this core does not know yet what the node knows"));
+    let deadline = Instant::now() + LONG_POLL_TIMEOUT;
+    let (mut shard_applied, mut state_applied) =
+        (shard.replica.watch_applied(), control.core.watch_applied());
+    let caught_up = state_applied.wait_for(|applied| *applied > request.fetch.min_revision.get());
+    let caught_up = tokio::time::timeout_at(deadline, caught_up);
+    if !matches!(caught_up.await, Ok(Ok(_))) {
+        return Err(unavailable(
+            "this core has not yet applied the revision that the fetch requires",
+        ));
     }
-    let deck = deck(control, shard, term, &take.wish.group).await?;
+    let handle = delivery_state(control, shard, term, &request.fetch.group).await?;
     {
-        let mut deck = deck.lock().await;
-        if !deck.is_latest(take) {
-            return Err(overtaken());
+        let mut state = handle.lock().await;
+        if !state.is_latest(request) {
+            return Err(superseded());
         }
-        if deck.hear(take, shard.end()) {
-            shard.dealer.has_back.notify_waiters();
+        if state.apply_report(request, shard.end_offset()) {
+            shard.dispatcher.redelivery_ready.notify_waiters();
         }
-        if take.wish.dealer == term {
-            deck.note_heard(take.by.node);
+        if request.fetch.leader_term == term {
+            state.mark_reported(request.origin.node);
         }
     }
     loop {
-        written.borrow_and_update();
-        known.borrow_and_update();
-        let has_back = shard.dealer.has_back.notified();
-        let mut deck = deck.lock().await;
-        if !deck.is_latest(take) {
-            return Err(overtaken());
+        shard_applied.borrow_and_update();
+        state_applied.borrow_and_update();
+        let redelivery_ready = shard.dispatcher.redelivery_ready.notified();
+        let mut state = handle.lock().await;
+        if !state.is_latest(request) {
+            return Err(superseded());
         }
-        let may_deal = take.wish.dealer == term && take.wish.room > 0;
-        let may_have = || members_of(control, &take.wish.group);
-        let from = match may_deal && deck.is_open(shard.end(), may_have) {
-            true => deck.scan_start(take),
+        let may_assign = request.fetch.leader_term == term && request.fetch.capacity > 0;
+        let expected_nodes = || member_nodes(control, &request.fetch.group);
+        let start = match may_assign && state.poll_recovered(shard.end_offset(), expected_nodes) {
+            true => state.scan_start(request),
             false => None,
         };
-        let is_again = from.is_some_and(|from| deck.is_again(from));
-        let portion = match from {
-            Some(from) => pick(control, shard, &mut deck, from, take).await?,
+        let is_redelivery = start.is_some_and(|start| state.may_be_duplicate(start));
+        let batch = match start {
+            Some(start) => scan_and_assign(control, shard, &mut state, start, request).await?,
             None => MessageBatch::default(),
         };
-        if !may_deal || !portion.is_empty() || Instant::now() >= until {
+        if !may_assign || !batch.is_empty() || Instant::now() >= deadline {
             return Ok(Assignment {
-                dealer: term,
-                noted: deck.noted,
-                is_again,
-                portion,
+                leader_term: term,
+                committed: state.committed,
+                is_redelivery,
+                batch,
             });
         }
-        drop(deck);
-        if from.is_some_and(|(from, _)| portion.next > from) {
-            // There may be much that is not for the group.
+        drop(state);
+        if start.is_some_and(|(from, _)| batch.next > from) {
+            // A long run of messages for other topics must not starve other tasks.
             tokio::task::yield_now().await;
             continue;
         }
-        let pause = MOST_PAUSE.min(GLANCE * shard.dealer.groups());
-        if from.is_some() && pause >= LEAST_PAUSE {
-            tokio::time::sleep_until(until.min(Instant::now() + pause)).await;
+        let delay = MAX_SCAN_DELAY.min(SCAN_DELAY_PER_GROUP * shard.dispatcher.group_count());
+        if start.is_some() && delay >= MIN_SCAN_DELAY {
+            tokio::time::sleep_until(deadline.min(Instant::now() + delay)).await;
         }
-        // Others may have said meanwhile what they have.
-        let look = until.min(Instant::now() + LOOK);
+        // Other nodes' reports can unblock dispatch without waking this task, so poll.
+        let next_poll = deadline.min(Instant::now() + BLOCKED_POLL_INTERVAL);
         tokio::select! {
             biased;
-            () = tokio::time::sleep_until(if from.is_some() { until } else { look }) => {}
-            () = has_back => {}
-            Ok(()) = written.changed() => {}
-            Ok(()) = known.changed() => {}
+            () = tokio::time::sleep_until(if start.is_some() { deadline } else { next_poll }) => {}
+            () = redelivery_ready => {}
+            Ok(()) = shard_applied.changed() => {}
+            Ok(()) = state_applied.changed() => {}
         }
     }
 }
 
-async fn deck(
+async fn delivery_state(
     control: &ControlService,
     shard: &Shard,
     term: u64,
     group: &TopicFilter,
 ) -> Result<DeliveryStateHandle, FeedRefusal> {
-    lead(control, shard, term).await?;
-    let stand = control
+    ensure_term_started(control, shard, term).await?;
+    let cursor = control
         .core
-        .read_stale(|state| state.group(group, shard.number));
-    let stand = stand.value.ok_or_else(|| FeedRefusal::NotAllowed {
-        detail: String::from("the log has no messages for that group"),
+        .read_stale(|state| state.group_cursor(group, shard.number));
+    let cursor = cursor.value.ok_or_else(|| FeedRefusal::NotAllowed {
+        detail: String::from("the message log has no cursor for this shared subscription"),
     })?;
-    let deck = shard.dealer.deck(term, group, &stand);
-    deck.ok_or_else(|| undecided("this core has led"))
+    let state = shard.dispatcher.get_or_create(term, group, &cursor);
+    state.ok_or_else(|| unavailable("this core no longer leads the shard"))
 }
 
-/// Begins a term, in which nodes have some time to say what they have. What the last leader has noted is
-/// known then.
-async fn lead(control: &ControlService, shard: &Shard, term: u64) -> Result<(), FeedRefusal> {
-    if !shard.dealer.leads(term) {
-        confirm(shard).await?;
-        let known = control.core.read_within(CONFIRM, |_| ()).await;
-        shard.dealer.lead(term, known.map_err(undecided)?.revision);
+/// Starts the dispatcher's term, and with it the recovery period. The linearizable read makes the
+/// previous leader's checkpoints visible.
+async fn ensure_term_started(
+    control: &ControlService,
+    shard: &Shard,
+    term: u64,
+) -> Result<(), FeedRefusal> {
+    if !shard.dispatcher.has_started_term(term) {
+        confirm_leadership(shard).await?;
+        let read = control
+            .core
+            .read_with_timeout(CONFIRM_TIMEOUT, |_| ())
+            .await;
+        shard
+            .dispatcher
+            .start_term(term, read.map_err(unavailable)?.revision);
     }
     Ok(())
 }
 
 /// The nodes that have subscribers in the group.
-fn members_of(control: &ControlService, group: &TopicFilter) -> Vec<NodeId> {
+fn member_nodes(control: &ControlService, group: &TopicFilter) -> Vec<NodeId> {
     let members = control.core.read_stale(|state| {
         let view = state.view();
         let nodes = view.members().filter(|member| member.is_up());
@@ -188,98 +206,108 @@ fn members_of(control: &ControlService, group: &TopicFilter) -> Vec<NodeId> {
     members.value
 }
 
-async fn pick(
+async fn scan_and_assign(
     control: &ControlService,
     shard: &Shard,
-    deck: &mut GroupDeliveryState,
-    (from, is_back): (Offset, bool),
-    take: &GroupFetchRequest,
+    state: &mut GroupDeliveryState,
+    (from, is_redelivery): (Offset, bool),
+    request: &GroupFetchRequest,
 ) -> Result<MessageBatch, FeedRefusal> {
-    let known = control.core.read_stale(|_| ()).revision;
-    let found = shard.search(from, known, deck.wanted(), Instant::now() + SEARCH);
-    let found = found.await.map_err(unreadable)?;
-    let dealt = deck.deal(&found, is_back, take);
-    if control.core.planted().is(Mutant::LentForGood) {
-        deck.let_go();
+    let revision = control.core.read_stale(|_| ()).revision;
+    let candidates = shard.search(
+        from,
+        revision,
+        state.filters(),
+        Instant::now() + SCAN_TIME_LIMIT,
+    );
+    let candidates = candidates.await.map_err(read_failed)?;
+    let assigned = state.assign(&candidates, is_redelivery, request);
+    if control.core.mutant().is(Mutant::NoRedispatch) {
+        state.forget_in_flight();
     }
-    Ok(dealt)
+    Ok(assigned)
 }
 
-/// Runs as long as the life does.
+/// On the shard's leader, periodically requeues the messages of nodes that are down and checkpoints
+/// the group cursors. Runs until this core's incarnation ends.
 pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     loop {
-        tokio::time::sleep(NOTE).await;
-        let Some(term) = shard.replica.led_term() else {
+        tokio::time::sleep(CHECKPOINT_INTERVAL).await;
+        let Some(term) = shard.replica.leader_term() else {
             continue;
         };
-        if lead(&control, &shard, term).await.is_err() {
+        if ensure_term_started(&control, &shard, term).await.is_err() {
             continue;
         }
-        let decks = shard.dealer.decks();
-        if decks.is_empty() {
+        let groups = shard.dispatcher.groups();
+        if groups.is_empty() {
             continue;
         }
         let live = control.core.read_stale(|state| {
             let members = state.view().members().filter(|member| member.is_up());
-            let lives = members.map(|member| Origin {
+            let origins = members.map(|member| Origin {
                 node: member.id,
                 incarnation: member.incarnation,
             });
-            lives.collect::<BTreeSet<Origin>>()
+            origins.collect::<BTreeSet<Origin>>()
         });
-        let mut passed: Vec<(ClientId, Offset)> = Vec::new();
-        let (mut noted, mut bytes) = (Vec::new(), 0);
-        for (group, deck) in decks {
-            let is_kept = control
+        let mut cursors: Vec<(ClientId, Offset)> = Vec::new();
+        let (mut checkpointed, mut bytes) = (Vec::new(), 0);
+        for (group, handle) in groups {
+            let exists = control
                 .core
-                .read_stale(|state| state.group(&group, shard.number).is_some());
-            if !is_kept.value {
-                shard.dealer.forget(&group);
+                .read_stale(|state| state.group_cursor(&group, shard.number).is_some());
+            if !exists.value {
+                shard.dispatcher.remove(&group);
                 continue;
             }
-            let mut locked = deck.lock().await;
-            if locked.lose(|life| !live.value.contains(&life)) {
-                shard.dealer.has_back.notify_waiters();
+            let mut state = handle.lock().await;
+            if state.requeue_from_nodes(|origin| !live.value.contains(&origin)) {
+                shard.dispatcher.redelivery_ready.notify_waiters();
             }
-            if bytes < NOTED_BYTES
-                && let Some(end) = locked.news()
+            if bytes < MAX_CHECKPOINT_BYTES
+                && let Some(cursor) = state.take_checkpoint()
             {
                 bytes += group.as_str().len();
-                passed.push((ClientId::of_group(&group), end));
-                drop(locked);
-                noted.push((deck, end));
+                cursors.push((ClientId::for_group(&group), cursor));
+                drop(state);
+                checkpointed.push((handle, cursor));
             }
         }
-        if passed.is_empty() {
+        if cursors.is_empty() {
             continue;
         }
-        let command = Command::PassOver {
+        let command = Command::AdvanceCursors {
             shard: shard.number,
-            sessions: passed,
-            is_loss: false,
+            sessions: cursors,
+            drops_messages: false,
         };
-        match control.core.propose_within(command, COMMIT_TIMEOUT).await {
+        match control
+            .core
+            .propose_with_timeout(command, COMMIT_TIMEOUT)
+            .await
+        {
             Ok(_) => {
-                for (deck, end) in noted {
-                    deck.lock().await.noted = end;
+                for (handle, cursor) in checkpointed {
+                    handle.lock().await.committed = cursor;
                 }
             }
             Err(error) => {
-                for (deck, _) in noted {
-                    deck.lock().await.note_again();
+                for (handle, _) in checkpointed {
+                    handle.lock().await.retry_checkpoint();
                 }
-                tracing::debug!(shard = shard.number, %error, "how far groups are is noted later");
+                tracing::debug!(shard = shard.number, %error, "failed to checkpoint group cursors; will retry");
             }
         }
     }
 }
 
-fn overtaken() -> FeedRefusal {
-    undecided("the node has asked again since")
+fn superseded() -> FeedRefusal {
+    unavailable("superseded by a newer fetch from the same node")
 }
 
-fn undecided(detail: impl ToString) -> FeedRefusal {
-    FeedRefusal::Undecided {
+fn unavailable(detail: impl ToString) -> FeedRefusal {
+    FeedRefusal::Unavailable {
         detail: detail.to_string(),
     }
 }

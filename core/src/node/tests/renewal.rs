@@ -1,75 +1,98 @@
-//! Clocks: certificates over months, the change of the authority that makes them, and a clock
-//! that was wrong.
+//! Tests of time-dependent behaviour: certificate renewal, CA rotation, and cluster time when a
+//! node's clock is wrong.
 
 use std::time::Duration;
 
 use quorate_model::ids::Timestamp;
 use quorate_model::state::command::Command;
 
-use super::home::{Home, Node, PATIENCE, admitted_in_vain, founded, joined, until};
+use super::support::{
+    Node, TestMachine, WAIT_TIMEOUT, admit_then_fail_disk, start_and_join, start_single_node,
+    wait_until,
+};
 use crate::state::clock::{SystemClock, WallClock};
 use crate::{FaultPoint, Phase, QueryError};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_renewed_before_they_expire() {
-    let (host, guest) = (Home::new("host"), Home::new("guest"));
-    let member = founded(&host).await;
-    let node = joined(&guest, &host, &member).await;
-    let issued = |home: &Home| home.stored().membership().unwrap().credentials.issued;
-    // Together longer than any of them lives.
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    let issued_at = |machine: &TestMachine| {
+        machine
+            .stored_identity()
+            .membership()
+            .unwrap()
+            .credentials
+            .issued_at
+    };
+    // In total, advance the clocks by more than a certificate's lifetime.
     for _ in 0..3 {
-        let before = [&host, &guest].map(|home| issued(home));
-        for home in [&host, &guest] {
-            home.pass_days(61);
+        let before = [&seed, &joiner].map(|machine| issued_at(machine));
+        for machine in [&seed, &joiner] {
+            machine.advance_days(61);
         }
-        until("both have taken new ones", || {
-            issued(&host) > before[0] && issued(&guest) > before[1]
+        wait_until("both certificates are renewed", || {
+            issued_at(&seed) > before[0] && issued_at(&joiner) > before[1]
         })
         .await;
     }
-    // New connections need them.
+    // A restart forces new connections, which need valid certificates.
     node.shutdown().await;
-    let node = guest.start().await;
-    until("the cluster knows of its new life", || node.is_up()).await;
+    let node = joiner.start().await;
+    wait_until("the restarted node is up", || node.is_up()).await;
     node.shutdown().await;
     member.shutdown().await;
 }
 
-/// Nobody is there who could be asked, and the certificates of both have long expired.
+/// The other core is down, so there is no quorum, and both certificates have expired.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_alone_renews_its_certificate_too() {
-    let (host, guest) = (Home::new("host"), Home::new("guest"));
-    let member = founded(&host).await;
-    joined(&guest, &host, &member).await.shutdown().await;
-    let issued = |home: &Home| home.stored().membership().unwrap().credentials.issued;
-    let before = issued(&host);
-    for home in [&host, &guest] {
-        home.pass_days(100);
+async fn certificate_is_renewed_without_a_quorum() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    start_and_join(&joiner, &seed, &member)
+        .await
+        .shutdown()
+        .await;
+    let issued_at = |machine: &TestMachine| {
+        machine
+            .stored_identity()
+            .membership()
+            .unwrap()
+            .credentials
+            .issued_at
+    };
+    let before = issued_at(&seed);
+    for machine in [&seed, &joiner] {
+        machine.advance_days(100);
     }
-    until("the host has taken a new one", || issued(&host) > before).await;
-    let node = guest.start().await;
-    until("both are there again", || node.is_up() && member.is_up()).await;
-    // The clocks were wrong, and are set right: those certificates have not begun.
-    let before = [&host, &guest].map(|home| issued(home));
-    for home in [&host, &guest] {
-        home.pass_days(-100);
+    wait_until("the seed renews its certificate", || {
+        issued_at(&seed) > before
+    })
+    .await;
+    let node = joiner.start().await;
+    wait_until("both nodes are up", || node.is_up() && member.is_up()).await;
+    // Set the clocks back, as if they had been wrong: the new certificates are not valid yet.
+    let before = [&seed, &joiner].map(|machine| issued_at(machine));
+    for machine in [&seed, &joiner] {
+        machine.advance_days(-100);
     }
-    until("both have taken new ones", || {
-        issued(&host) < before[0] && issued(&guest) < before[1]
+    wait_until("both certificates are renewed", || {
+        issued_at(&seed) < before[0] && issued_at(&joiner) < before[1]
     })
     .await;
     node.shutdown().await;
-    let node = guest.start().await;
-    until("they find each other", || node.is_up()).await;
+    let node = joiner.start().await;
+    wait_until("the restarted node is up", || node.is_up()).await;
     node.shutdown().await;
     member.shutdown().await;
 }
 
-/// It has a certificate of the old authority, and the others would not believe it.
+/// The new node's certificate is from the old CA, so removing that CA would lock the node out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn who_is_admitted_while_the_old_authority_goes_is_not_shut_out() {
-    let (host, guest) = (Home::new("host"), Home::new("guest"));
-    let member = founded(&host).await;
+async fn admission_racing_ca_removal_keeps_the_old_ca() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
     member.rotate_authority().await.unwrap();
     // Wait for the report that `finish_rotation` checks. The certificate is stored before that.
     let renewed = async {
@@ -81,47 +104,50 @@ async fn who_is_admitted_while_the_old_authority_goes_is_not_shut_out() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let renewed = tokio::time::timeout(PATIENCE, renewed).await;
-    renewed.expect("the host uses its new certificate");
-    let (was_reached, go_on) = host.hold_up(FaultPoint::AuthorityUnneeded);
-    let finishing = tokio::spawn({
+    let renewed = tokio::time::timeout(WAIT_TIMEOUT, renewed).await;
+    renewed.expect("the seed should switch to the new CA");
+    let (was_reached, resume) = seed.pause_at(FaultPoint::AuthorityUnneeded);
+    let finish_task = tokio::spawn({
         let member = member.clone();
         async move { member.finish_rotation().await }
     });
     was_reached.await;
-    admitted_in_vain(&guest, &host, &member).await;
-    go_on.send(()).unwrap();
-    let refused = finishing.await.unwrap();
-    let nodes = guest.name().to_string();
-    assert_eq!(refused, Err(QueryError::StillNeeded { nodes }));
+    admit_then_fail_disk(&joiner, &seed, &member).await;
+    resume.send(()).unwrap();
+    let result = finish_task.await.unwrap();
+    let nodes = joiner.name().to_string();
+    assert_eq!(result, Err(QueryError::OldCaStillNeeded { nodes }));
 
-    guest.keep_refused();
-    let node = guest.start().await;
-    until("it has arrived", || node.phase() == Phase::Member).await;
+    joiner.apply_failed_write();
+    let node = joiner.start().await;
+    wait_until("the join completes", || node.phase() == Phase::Member).await;
     let finished = async {
         while let Err(error) = member.finish_rotation().await {
-            assert!(matches!(error, QueryError::StillNeeded { .. }), "{error}");
+            assert!(
+                matches!(error, QueryError::OldCaStillNeeded { .. }),
+                "{error}"
+            );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    let finished = tokio::time::timeout(PATIENCE, finished).await;
-    finished.expect("the guest takes its new certificate");
+    let finished = tokio::time::timeout(WAIT_TIMEOUT, finished).await;
+    finished.expect("the joiner should switch to the new CA");
     node.shutdown().await;
-    let node = guest.start().await;
-    until("the cluster knows of its new life", || node.is_up()).await;
+    let node = joiner.start().await;
+    wait_until("the restarted node is up", || node.is_up()).await;
     node.shutdown().await;
     member.shutdown().await;
 }
 
-/// By that time it is decided what is due.
+/// Expiry is decided by cluster time, so it must not stall when a clock is corrected.
 #[tokio::test]
-async fn time_goes_on_in_the_cluster_after_a_clock_was_days_ahead() {
-    let home = Home::new("hasty");
-    let member = founded(&home).await;
-    home.pass_days(2);
-    let hasty = time_of_next_entry(&member).await;
-    home.pass_days(-2);
-    let mut times = vec![hasty];
+async fn cluster_time_advances_after_clock_is_set_back() {
+    let machine = TestMachine::new("fast-clock");
+    let member = start_single_node(&machine).await;
+    machine.advance_days(2);
+    let future_time = time_of_next_entry(&member).await;
+    machine.advance_days(-2);
+    let mut times = vec![future_time];
     for _ in 0..2 {
         times.push(time_of_next_entry(&member).await);
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -132,36 +158,37 @@ async fn time_goes_on_in_the_cluster_after_a_clock_was_days_ahead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_clock_is_days_ahead_is_not_believed() {
-    let (host, guest) = (Home::new("host"), Home::new("guest"));
-    let member = founded(&host).await;
-    let node = joined(&guest, &host, &member).await;
-    host.pass_days(2);
-    let far = SystemClock.now().plus_millis(3_600_000);
-    assert!(time_of_next_entry(&member).await < far);
-    // It has nobody to ask when it starts, and asks then.
+async fn cluster_time_ignores_leader_clock_that_is_days_ahead() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    seed.advance_days(2);
+    let in_one_hour = SystemClock.now().plus_millis(3_600_000);
+    assert!(time_of_next_entry(&member).await < in_one_hour);
+    // The same must hold after a restart, when the node has yet to compare clocks with its peer.
     member.shutdown().await;
-    let member = host.start().await;
-    until("both are there again", || node.is_up() && member.is_up()).await;
-    assert!(time_of_next_entry(&member).await < far);
+    let member = seed.start().await;
+    wait_until("both nodes are up", || node.is_up() && member.is_up()).await;
+    assert!(time_of_next_entry(&member).await < in_one_hour);
     node.shutdown().await;
     member.shutdown().await;
 }
 
-/// Who was connected when all cores lost their power would else find his session over.
+/// Otherwise a client that was connected when all cores lost power would find its session expired.
 #[tokio::test]
-async fn the_first_entry_after_an_outage_knows_how_long_that_was() {
-    let home = Home::new("dark");
-    founded(&home).await.shutdown().await;
-    home.pass_days(3);
-    let member = home.start().await;
-    until("it is there again", || member.is_up()).await;
+async fn first_entry_after_outage_includes_the_downtime() {
+    let machine = TestMachine::new("outage");
+    start_single_node(&machine).await.shutdown().await;
+    machine.advance_days(3);
+    let member = machine.start().await;
+    wait_until("the restarted node is up", || member.is_up()).await;
     let core = member.core().unwrap();
-    let two_days = SystemClock.now().plus_millis(2 * 24 * 3_600_000);
-    assert!(core.read_stale(|state| state.time()).value > two_days);
+    let in_two_days = SystemClock.now().plus_millis(2 * 24 * 3_600_000);
+    assert!(core.read_stale(|state| state.time()).value > in_two_days);
     member.shutdown().await;
 }
 
+/// Commits an entry and returns the resulting cluster time.
 async fn time_of_next_entry(member: &Node) -> Timestamp {
     let core = member.core().unwrap();
     let key = String::from("key");

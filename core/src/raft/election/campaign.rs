@@ -1,10 +1,10 @@
-//! A core that refuses a candidate for want of entries stands for election itself.
+//! Starts an election as soon as this node rejects a candidate whose log is behind its own.
 //!
-//! openraft 0.9 refuses such a candidate and forgets it. When this core's own turn
-//! comes, it stands under the term that the candidate has given to itself already,
-//! and loses to it: without a leader, two or three more timeouts pass. So it goes
-//! whenever the first to notice that the leader is gone has not the latest entries.
-//! Whoever has them stands at once, under the term after that.
+//! openraft 0.9 rejects such a candidate without adopting its term. When this node's own timeout
+//! fires, it campaigns in the term in which the candidate has already voted for itself, and loses.
+//! The group then stays leaderless for two or three more timeouts. This happens whenever the first
+//! node to notice a leader's failure lacks the latest entries. To avoid it, a node that has them
+//! campaigns promptly, in the term after the candidate's.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,109 +18,115 @@ use crate::raft::election::higher_vote;
 use crate::raft::group::Group;
 use crate::raft::types::{RaftState, Vote};
 
+/// Campaigns in response to candidates that were rejected for their stale log.
 #[derive(Debug)]
 pub(crate) struct CampaignTrigger {
-    /// The latest candidate that has less in its log than this core.
-    refused: watch::Sender<Option<Vote>>,
-    /// When a leader was last heard, or this core has started.
-    heard: Mutex<Instant>,
-    /// This core hands its lead over: what it has more is no reason to take it back.
-    yields: AtomicBool,
+    /// The vote of the latest candidate whose log was behind this node's.
+    rejected_vote: watch::Sender<Option<Vote>>,
+    /// When a leader last contacted this node; initially the start time.
+    last_leader_contact: Mutex<Instant>,
+    /// Set while this node transfers its leadership, so that it does not use its longer log to win
+    /// it back.
+    is_yielding: AtomicBool,
 }
 
-/// While it lasts, this core lets others win.
+/// Suppresses the trigger's campaigns until dropped.
 #[derive(Debug)]
 pub(crate) struct YieldGuard(Arc<CampaignTrigger>);
 
 impl CampaignTrigger {
     pub(crate) fn new() -> Self {
         Self {
-            refused: watch::Sender::new(None),
-            heard: Mutex::new(Instant::now()),
-            yields: AtomicBool::new(false),
+            rejected_vote: watch::Sender::new(None),
+            last_leader_contact: Mutex::new(Instant::now()),
+            is_yielding: AtomicBool::new(false),
         }
     }
 
-    pub(crate) fn yield_lead(self: &Arc<Self>) -> YieldGuard {
-        self.yields.store(true, Ordering::SeqCst);
+    pub(crate) fn yield_leadership(self: &Arc<Self>) -> YieldGuard {
+        self.is_yielding.store(true, Ordering::SeqCst);
         YieldGuard(Arc::clone(self))
     }
 
-    pub(crate) fn note_leader(&self) {
-        *self.locked_heard() = Instant::now();
+    pub(crate) fn record_leader_contact(&self) {
+        *self.lock_leader_contact() = Instant::now();
     }
 
-    /// A candidate with less was refused.
-    pub(crate) fn note_refused(&self, vote: Vote) {
-        self.refused.send_if_modified(|latest| {
+    /// Records that a candidate was rejected because its log is behind this node's.
+    pub(crate) fn record_rejected_candidate(&self, vote: Vote) {
+        self.rejected_vote.send_if_modified(|latest| {
             let term = |vote: &Vote| vote.leader_id.term;
-            let is_later = latest.as_ref().is_none_or(|it| term(it) <= term(&vote));
-            if is_later {
+            let is_newer = latest
+                .as_ref()
+                .is_none_or(|previous| term(previous) <= term(&vote));
+            if is_newer {
                 *latest = Some(vote);
             }
-            is_later
+            is_newer
         });
     }
 
     pub(crate) async fn run(self: Arc<Self>, group: Arc<Group>) {
-        let mut refused = self.refused.subscribe();
+        let mut rejected_vote = self.rejected_vote.subscribe();
         let mut stop = group.watch_stop();
         loop {
-            let rival = *refused.borrow_and_update();
-            let next = async {
-                if let Some(rival) = rival {
-                    self.outbid(&group, rival).await;
+            let candidate = *rejected_vote.borrow_and_update();
+            let handle_candidate = async {
+                if let Some(candidate) = candidate {
+                    self.campaign_against(&group, candidate).await;
                 }
-                refused.changed().await
+                rejected_vote.changed().await
             };
             tokio::select! {
                 biased;
                 () = stop.stopped() => return,
-                // The sender is in `self`: this never ends by itself.
-                _ = next => {}
+                // Cannot fail: `self` owns the sender.
+                _ = handle_candidate => {}
             }
         }
     }
 
-    async fn outbid(&self, group: &Group, rival: Vote) {
-        // Others may have as much as this core: they stand one after the other.
-        tokio::time::sleep(group.config.heartbeat * group.config.election_slot).await;
-        if self.is_settled(group, rival).await {
+    async fn campaign_against(&self, group: &Group, candidate: Vote) {
+        // Other nodes may be equally up to date, so stagger the campaigns by election slot.
+        tokio::time::sleep(group.config.heartbeat_interval * group.config.election_slot).await;
+        if self.should_skip_campaign(group, candidate).await {
             return;
         }
-        higher_vote::tell(group, rival).await;
-        // That was a sync of the disk, in which somebody may have won.
-        if !self.is_settled(group, rival).await {
-            // It fails when the group has ended, which others watch.
+        higher_vote::inject_vote(group, candidate).await;
+        // Adopting the vote synced the disk; another node may have won in the meantime.
+        if !self.should_skip_campaign(group, candidate).await {
+            // Fails only if openraft has stopped, which the supervisor reports.
             let _ = group.raft.trigger().elect().await;
         }
     }
 
-    /// Whether somebody leads, or has stood after the rival. Asked of the group's own
-    /// task: its metrics lag behind what it has answered.
-    async fn is_settled(&self, group: &Group, rival: Vote) -> bool {
-        let known = |state: &RaftState| (*state.vote_ref(), state.server_state);
-        let Ok((vote, state)) = group.raft.with_raft_state(known).await else {
+    /// Whether there is a leader, a term after the candidate's has begun, or this node is yielding.
+    /// Queries openraft's task directly, because its metrics lag behind its responses.
+    async fn should_skip_campaign(&self, group: &Group, candidate: Vote) -> bool {
+        let vote_and_state = |state: &RaftState| (*state.vote_ref(), state.server_state);
+        let Ok((vote, state)) = group.raft.with_raft_state(vote_and_state).await else {
             return true;
         };
         state == ServerState::Leader
-            || vote.leader_id.term > rival.leader_id.term
-            || self.has_leader(group.config.election_timing().max)
-            || self.yields.load(Ordering::SeqCst)
+            || vote.leader_id.term > candidate.leader_id.term
+            || self.has_live_leader(group.config.election_timing().max)
+            || self.is_yielding.load(Ordering::SeqCst)
     }
 
-    /// For so long after a word of it, a leader counts as one.
-    fn has_leader(&self, lease: Duration) -> bool {
-        self.locked_heard().elapsed() <= lease
+    /// Whether a leader has contacted this node within `lease`.
+    fn has_live_leader(&self, lease: Duration) -> bool {
+        self.lock_leader_contact().elapsed() <= lease
     }
 
-    fn locked_heard(&self) -> MutexGuard<'_, Instant> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_leader_contact(&self) -> MutexGuard<'_, Instant> {
+        self.last_leader_contact
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for YieldGuard {
     fn drop(&mut self) {
-        self.0.yields.store(false, Ordering::SeqCst);
+        self.0.is_yielding.store(false, Ordering::SeqCst);
     }
 }

@@ -1,51 +1,52 @@
-//! A leader that hears no majority falls silent.
+//! A substitute for Raft's CheckQuorum: a leader that has lost its quorum stops sending appends.
 //!
-//! openraft 0.9 has it lead on, though it can decide nothing. If the others still hear it,
-//! since only what is sent to it gets lost, they elect nobody else. So it sends them
-//! nothing for longer than an election takes. They may be unable to hold one: it speaks up
-//! now and then, and leads on once it is answered.
+//! In openraft 0.9 such a leader stays in place although it cannot commit. If only its inbound
+//! traffic is lost, the followers still receive heartbeats and never elect a replacement. It
+//! therefore pauses for longer than an election takes. The followers may be unable to elect anyone,
+//! so it also probes periodically, and resumes normal operation once a quorum responds.
 
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
 
-use crate::metrics::MAJORITY_SILENT_MS;
+use crate::metrics::QUORUM_TIMEOUT_MS;
 use crate::raft::types::RaftMetrics;
 
-/// Seven cores elect a leader in less.
-const SILENT_MS: u64 = 4_000;
-/// Enough for some heartbeats to be answered.
-const SPEAKING_MS: u64 = 500;
+/// Longer than an election takes in a group of seven nodes.
+const PAUSE_DURATION_MS: u64 = 4_000;
+/// Long enough for several heartbeats to be acknowledged.
+const PROBE_DURATION_MS: u64 = 500;
 
-/// Whether this core sends others what a leader sends. Cheap to clone.
+/// Decides whether this node may send AppendEntries requests. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct QuorumGate(Arc<OnceLock<watch::Receiver<RaftMetrics>>>);
 
-/// What openraft is told instead of an answer.
+/// The error that openraft receives for an append that the gate blocked.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("no majority answers this leader: it is silent, so that the others elect another")]
+#[error("leader lost its quorum; appends are paused so that the followers can elect a new one")]
 pub(crate) struct QuorumLost;
 
 impl QuorumGate {
-    /// From now on the core keeps silent whenever it has to.
-    pub(crate) fn follow(&self, metrics: watch::Receiver<RaftMetrics>) {
-        // Its core is assembled once.
+    /// Connects the gate to openraft's metrics. Until then it blocks nothing.
+    pub(crate) fn attach(&self, metrics: watch::Receiver<RaftMetrics>) {
+        // Called only once per replica, so the cell is empty.
         let _ = self.0.set(metrics);
     }
 
     pub(crate) fn check(&self) -> Result<(), QuorumLost> {
         let metrics = self.0.get();
-        let since_majority = metrics.and_then(|it| it.borrow().millis_since_quorum_ack);
-        match since_majority.is_some_and(is_time_for_silence) {
+        let since_quorum_ms = metrics.and_then(|metrics| metrics.borrow().millis_since_quorum_ack);
+        match since_quorum_ms.is_some_and(is_paused) {
             true => Err(QuorumLost),
             false => Ok(()),
         }
     }
 }
 
-fn is_time_for_silence(millis_since_majority: u64) -> bool {
-    let silent_for = millis_since_majority.checked_sub(MAJORITY_SILENT_MS);
-    silent_for.is_some_and(|millis| millis % (SILENT_MS + SPEAKING_MS) < SILENT_MS)
+fn is_paused(since_quorum_ms: u64) -> bool {
+    let since_loss_ms = since_quorum_ms.checked_sub(QUORUM_TIMEOUT_MS);
+    since_loss_ms
+        .is_some_and(|millis| millis % (PAUSE_DURATION_MS + PROBE_DURATION_MS) < PAUSE_DURATION_MS)
 }
 
 #[cfg(test)]
@@ -53,10 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn speaks_up_now_and_then() {
-        let at = |millis| (millis, is_time_for_silence(millis));
+    fn pauses_alternate_with_probes() {
+        let sample = |millis| (millis, is_paused(millis));
         assert_eq!(
-            [0, 1_999, 2_000, 5_999, 6_000, 6_499, 6_500, 10_499, 10_500].map(at),
+            [0, 1_999, 2_000, 5_999, 6_000, 6_499, 6_500, 10_499, 10_500].map(sample),
             [
                 (0, false),
                 (1_999, false),

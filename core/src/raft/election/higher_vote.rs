@@ -1,11 +1,10 @@
-//! Tells openraft of a later vote that an answer holds.
+//! Passes a higher vote found in a peer's response to openraft by a safe route.
 //!
-//! openraft 0.9 ends its replication to a node whose answer holds a later vote,
-//! and its core hears of that vote once it is done with what it is doing. If it
-//! wants a snapshot sent to that node in between, it finds the replication gone,
-//! takes this for a failed disk and ends the node. So no answer tells openraft.
-//! The vote is offered to the core with an append that nobody's log can take, and
-//! the replication stays until the core ends it.
+//! In openraft 0.9, a replication task exits when a response carries a higher vote, but the main
+//! task learns of that vote only later. If it requests a snapshot transfer to the same peer in
+//! between, it finds the replication task gone, treats that as a storage error and shuts down.
+//! Responses therefore never show openraft the vote. It is delivered to the main task in a
+//! synthetic append instead, and replication continues until the main task stops it.
 
 use std::sync::Arc;
 
@@ -17,50 +16,51 @@ use tokio::sync::watch;
 use crate::raft::group::Group;
 use crate::raft::types::{LogId, Vote};
 
-/// openraft looks at the vote of an append first. What follows this entry is
-/// refused, so nothing counts as accepted under a vote that may never lead.
-fn beyond_all_logs(vote: Vote) -> LogId {
+/// A `prev_log_id` that matches no log. openraft adopts an append's vote before it checks the log,
+/// so the append is then rejected and nothing counts as accepted under a vote that may never win.
+fn unmatchable_log_id(vote: Vote) -> LogId {
     LogId::new(
         CommittedLeaderId::new(vote.leader_id.term, 0),
         u64::MAX >> 1,
     )
 }
 
-/// Has openraft take over a vote that nobody's entries come with.
-pub(crate) async fn tell(group: &Group, vote: Vote) {
-    let refused = AppendEntriesRequest {
+/// Makes openraft adopt `vote` without changing its log.
+pub(crate) async fn inject_vote(group: &Group, vote: Vote) {
+    let request = AppendEntriesRequest {
         vote,
-        prev_log_id: Some(beyond_all_logs(vote)),
+        prev_log_id: Some(unmatchable_log_id(vote)),
         entries: Vec::new(),
         leader_commit: None,
     };
-    // It fails when the group has ended, which others watch.
-    let _ = group.raft.append_entries(refused).await;
+    // Fails only if openraft has stopped, which the supervisor reports.
+    let _ = group.raft.append_entries(request).await;
 }
 
-/// Where answers leave the latest vote that they hold.
+/// The highest vote seen in any response. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HigherVotes(Arc<watch::Sender<Option<Vote>>>);
 
-/// What openraft is told instead of the vote.
+/// The error that openraft receives in place of a response with a higher vote.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("node {node} knows of a later vote")]
+#[error("node {node} has seen a higher vote")]
 pub(crate) struct HigherVoteSeen {
     node: NodeId,
 }
 
 impl HigherVotes {
-    pub(crate) fn offer(&self, from: NodeId, vote: Vote) -> HigherVoteSeen {
+    pub(crate) fn report(&self, from: NodeId, vote: Vote) -> HigherVoteSeen {
         self.0.send_if_modified(|latest| {
-            let is_later = latest.is_none_or(|latest| vote > latest);
-            if is_later {
+            let is_higher = latest.is_none_or(|latest| vote > latest);
+            if is_higher {
                 *latest = Some(vote);
             }
-            is_later
+            is_higher
         });
         HigherVoteSeen { node: from }
     }
 
+    /// Injects each reported vote that is higher than this node's own, until the node stops.
     pub(crate) async fn run(self, group: Arc<Group>) {
         let mut votes = self.0.subscribe();
         let mut stop = group.watch_stop();
@@ -69,12 +69,12 @@ impl HigherVotes {
             if let Some(vote) = latest
                 && vote > group.raft.server_metrics().borrow().vote
             {
-                tell(&group, vote).await;
+                inject_vote(&group, vote).await;
             }
             tokio::select! {
                 biased;
                 () = stop.stopped() => return,
-                // The sender is in `self`: this never ends by itself.
+                // Cannot fail: `self` owns the sender.
                 _ = votes.changed() => {}
             }
         }

@@ -1,10 +1,9 @@
-//! A leader that leaves hands its lead over, rather than let the others notice.
+//! The receiving side of a leader transfer: campaigns until the old leader has been replaced.
 //!
-//! openraft 0.9 transfers no leadership. What it has is a candidacy on demand:
-//! the first one makes the old leader step down, since its successor's term is
-//! greater; then the leases of the others run out, and a later one wins, or that
-//! of another core which has more entries. That takes about as long as the longest
-//! lease, less than a silent leader would.
+//! openraft 0.9 has no leader transfer, only elections on demand. The first election makes the old
+//! leader step down, because it carries a higher term. Once the followers' leader leases have
+//! expired, a later election succeeds, or another node with a longer log wins. This takes about as
+//! long as the longest lease, which is faster than waiting for an election timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,33 +14,33 @@ use tokio::time::Instant;
 
 use crate::raft::group::Group;
 
-const BETWEEN: Duration = Duration::from_millis(150);
-const GIVE_UP: Duration = Duration::from_secs(3);
+const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(150);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Serves requests to take over, one at a time, until the node stops.
-pub(crate) async fn run(group: Arc<Group>, mut asked: mpsc::Receiver<NodeId>) {
+/// Handles transfer requests one at a time until the node stops. Each names the leader to replace.
+pub(crate) async fn run(group: Arc<Group>, mut requests: mpsc::Receiver<NodeId>) {
     let mut stop = group.watch_stop();
     loop {
-        let from = tokio::select! {
+        let old_leader = tokio::select! {
             biased;
             () = stop.stopped() => return,
-            from = asked.recv() => from,
+            old_leader = requests.recv() => old_leader,
         };
-        match from {
-            Some(from) => take_over(&group, from).await,
-            // Nobody is left who could ask; the node stops soon.
+        match old_leader {
+            Some(old_leader) => take_leadership_from(&group, old_leader).await,
+            // All senders are gone. Wait for shutdown, since exiting early counts as a failure.
             None => return stop.stopped().await,
         }
     }
 }
 
-async fn take_over(group: &Group, from: NodeId) {
-    let until = Instant::now() + GIVE_UP;
-    while Instant::now() < until && !group.is_stopping() {
-        let is_decided = group.leader().is_some_and(|leader| leader != from);
-        if is_decided || group.raft.trigger().elect().await.is_err() {
+async fn take_leadership_from(group: &Group, old_leader: NodeId) {
+    let deadline = Instant::now() + TRANSFER_TIMEOUT;
+    while Instant::now() < deadline && !group.is_stopping() {
+        let has_new_leader = group.leader().is_some_and(|leader| leader != old_leader);
+        if has_new_leader || group.raft.trigger().elect().await.is_err() {
             return;
         }
-        tokio::time::sleep(BETWEEN).await;
+        tokio::time::sleep(ELECTION_RETRY_INTERVAL).await;
     }
 }

@@ -1,10 +1,9 @@
-//! What a leader has to know of its own earlier life.
+//! Keeps reads linearizable on a leader that restarts and resumes its term.
 //!
-//! openraft 0.9 lets a core that led when it stopped go on leading the same term
-//! when it starts. A leader of a new term commits an entry of its own before it
-//! answers reads, and so learns what was committed before; one that goes on has
-//! no such entry, and what its disk tells of the commit may be less than what its
-//! earlier life had told its clients. But all of that is in its log.
+//! A newly elected leader commits an entry before it serves reads, and so learns the commit index.
+//! openraft 0.9 lets a restarted leader continue its old term without such an entry, and the commit
+//! index on its disk may be lower than what it acknowledged before the restart. All acknowledged
+//! entries are in its log, however, so reads wait until that whole log is applied.
 
 use openraft::storage::RaftLogStorage;
 use openraft::{RaftTypeConfig, StorageError};
@@ -12,34 +11,35 @@ use openraft::{RaftTypeConfig, StorageError};
 use crate::raft::read::rounds::ReadIndex;
 use crate::raft::types::{ServerMetrics, Vote};
 
-/// The leadership that a start found on the disk, if there was one.
+/// The leadership, if any, that this node held according to its store at startup.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RestoredLeadership {
+    /// The stored vote, if it made this node the leader.
     vote: Option<Vote>,
-    /// The number of entries that the log had.
-    entries: ReadIndex,
+    /// The number of log entries at startup, including purged ones.
+    log_len: ReadIndex,
 }
 
 impl RestoredLeadership {
-    pub(crate) async fn find<C, L>(node: u64, log: &mut L) -> Result<Self, StorageError<u64>>
+    pub(crate) async fn load<C, L>(node: u64, log: &mut L) -> Result<Self, StorageError<u64>>
     where
         C: RaftTypeConfig<NodeId = u64>,
         L: RaftLogStorage<C>,
     {
         let vote = log.read_vote().await?;
-        let last = log.get_log_state().await?.last_log_id;
+        let last_log_id = log.get_log_state().await?.last_log_id;
         Ok(Self {
             vote: vote.filter(|vote| vote.committed && vote.leader_id.voted_for() == Some(node)),
-            entries: last.map_or(0, |last| last.index + 1),
+            log_len: last_log_id.map_or(0, |last_log_id| last_log_id.index + 1),
         })
     }
 
-    /// How many entries a read as the leader has to see besides what openraft
-    /// says. `before` is from before openraft was asked: what it shows may be old,
-    /// and then the read waits for entries that the log has anyway.
-    pub(crate) fn least_read(&self, before: &ServerMetrics) -> ReadIndex {
+    /// The lower bound to apply to openraft's read index. `metrics` must be sampled before openraft
+    /// is queried. Stale metrics are harmless: the read then waits for entries that are in the log
+    /// anyway.
+    pub(crate) fn min_read_index(&self, metrics: &ServerMetrics) -> ReadIndex {
         match self.vote {
-            Some(vote) if before.vote <= vote => self.entries,
+            Some(vote) if metrics.vote <= vote => self.log_len,
             _ => 0,
         }
     }

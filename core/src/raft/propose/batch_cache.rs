@@ -1,4 +1,5 @@
-//! The batches of this node that are on their way through the log.
+//! Caches the batches of requests that this node has written to the Raft log as leader, until they
+//! are applied.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,39 +7,40 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quorate_model::state::command::Batch;
 
-/// Decoding an entry makes all its texts anew. Who has encoded it has them already, and
-/// what subscribed on the same node holds them too.
+/// Decoding an entry allocates all of its strings again. Applying the original batch instead lets
+/// the state share them with the local subscribers that proposed them.
 #[derive(Debug)]
 pub(crate) struct BatchCache {
-    /// In the order in which they were written.
-    waiting: Mutex<VecDeque<(Bytes, Batch)>>,
-    /// No more than that can be on their way.
-    limit: usize,
+    /// Encoded entries and their batches, in write order.
+    pending: Mutex<VecDeque<(Bytes, Batch)>>,
+    /// The maximum number of entries in flight.
+    capacity: usize,
 }
 
 impl BatchCache {
-    pub(crate) fn new(limit: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         Self {
-            waiting: Mutex::default(),
-            limit,
+            pending: Mutex::default(),
+            capacity,
         }
     }
 
-    /// `encoded` is what [`take`](Self::take) will be asked with.
+    /// Stores `batch` under the key `encoded` for [`take`](Self::take), evicting the oldest if
+    /// full.
     pub(crate) fn put(&self, encoded: Bytes, batch: Batch) {
-        let mut waiting = self.lock();
-        if waiting.len() >= self.limit {
-            waiting.pop_front();
+        let mut pending = self.lock();
+        if pending.len() >= self.capacity {
+            pending.pop_front();
         }
-        waiting.push_back((encoded, batch));
+        pending.push_back((encoded, batch));
     }
 
-    /// The batch that these bytes were made from, if that was here. Those before it are
-    /// forgotten: they did not get through.
+    /// Removes and returns the batch that was encoded as `encoded`. Older batches are dropped,
+    /// since they were never committed.
     pub(crate) fn take(&self, encoded: &[u8]) -> Option<Batch> {
-        let mut waiting = self.lock();
-        let at = waiting.iter().position(|(bytes, _)| bytes == encoded)?;
-        waiting.drain(..=at).next_back().map(|(_, batch)| batch)
+        let mut pending = self.lock();
+        let index = pending.iter().position(|(bytes, _)| bytes == encoded)?;
+        pending.drain(..=index).next_back().map(|(_, batch)| batch)
     }
 
     pub(crate) fn clear(&self) {
@@ -46,8 +48,8 @@ impl BatchCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(Bytes, Batch)>> {
-        // Nothing panics half-way while it is held.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        // No operation can panic halfway through an update, so poisoning is harmless.
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -69,26 +71,26 @@ mod tests {
     }
 
     #[test]
-    fn each_is_found_once_and_forgets_those_before() {
-        let own = BatchCache::new(3);
+    fn take_removes_batch_and_all_older_ones() {
+        let cache = BatchCache::new(3);
         for (text, time) in [("a", 1), ("b", 2), ("c", 3)] {
-            own.put(bytes(text), batch(time));
+            cache.put(bytes(text), batch(time));
         }
-        assert_eq!(own.take(b"x"), None);
-        assert_eq!(own.take(b"b"), Some(batch(2)));
-        assert_eq!(own.take(b"b"), None);
-        assert_eq!(own.take(b"a"), None);
-        assert_eq!(own.take(b"c"), Some(batch(3)));
+        assert_eq!(cache.take(b"x"), None);
+        assert_eq!(cache.take(b"b"), Some(batch(2)));
+        assert_eq!(cache.take(b"b"), None);
+        assert_eq!(cache.take(b"a"), None);
+        assert_eq!(cache.take(b"c"), Some(batch(3)));
     }
 
     #[test]
-    fn it_keeps_no_more_than_can_be_on_their_way() {
-        let own = BatchCache::new(2);
+    fn oldest_batch_is_evicted_at_capacity() {
+        let cache = BatchCache::new(2);
         for (text, time) in [("a", 1), ("b", 2), ("c", 3)] {
-            own.put(bytes(text), batch(time));
+            cache.put(bytes(text), batch(time));
         }
-        assert_eq!(own.take(b"a"), None);
-        own.clear();
-        assert_eq!(own.take(b"c"), None);
+        assert_eq!(cache.take(b"a"), None);
+        cache.clear();
+        assert_eq!(cache.take(b"c"), None);
     }
 }

@@ -1,8 +1,8 @@
-//! Makes entries of what the intake holds and hands the outcomes back.
+//! The leader's task that writes queued requests to the Raft log and returns their outcomes.
 //!
-//! openraft 0.9 gets one to three entries through per sync of the disk,
-//! however many are asked for. So one entry is in flight, and all that arrives
-//! meanwhile, from all nodes, becomes the next.
+//! openraft 0.9 commits only one to three entries per disk sync, however many are submitted. So by
+//! default one entry is in flight, and the requests that arrive from all nodes in the meantime are
+//! batched into the next.
 
 use std::fmt;
 use std::pin::pin;
@@ -24,28 +24,29 @@ use tokio::sync::watch;
 use crate::raft::group::Group;
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::propose::leader_queue::{LeaderQueue, RequestKey};
-use crate::raft::types::{Outcomes, ServerMetrics, leader_of};
+use crate::raft::types::{Outcomes, ServerMetrics, current_leader};
 use crate::raft::wire::message::Refusal;
 use crate::state::entry_time::EntryTime;
 
 pub(crate) struct EntryWriter {
     group: Arc<Group>,
-    intake: Arc<LeaderQueue>,
-    own_batches: Arc<BatchCache>,
-    time: Arc<EntryTime>,
+    leader_queue: Arc<LeaderQueue>,
+    batch_cache: Arc<BatchCache>,
+    entry_time: Arc<EntryTime>,
     counters: Arc<EntryCounters>,
-    leadership: watch::Receiver<ServerMetrics>,
-    in_flight: FuturesUnordered<BoxFuture<'static, Written>>,
+    server_metrics: watch::Receiver<ServerMetrics>,
+    in_flight: FuturesUnordered<BoxFuture<'static, FinishedEntry>>,
 }
 
+/// Totals of the entries written since startup.
 #[derive(Debug, Default)]
 pub(crate) struct EntryCounters {
     pub(crate) entries: AtomicU64,
     pub(crate) bytes: AtomicU64,
 }
 
-/// An entry that was applied, or will not be by this leader.
-struct Written {
+/// An entry that was applied, or that this leader failed to commit.
+struct FinishedEntry {
     keys: Vec<RequestKey>,
     result: Result<Outcomes, Refusal>,
 }
@@ -53,17 +54,17 @@ struct Written {
 impl EntryWriter {
     pub(crate) fn new(
         group: Arc<Group>,
-        intake: Arc<LeaderQueue>,
-        own_batches: Arc<BatchCache>,
-        time: Arc<EntryTime>,
+        leader_queue: Arc<LeaderQueue>,
+        batch_cache: Arc<BatchCache>,
+        entry_time: Arc<EntryTime>,
         counters: Arc<EntryCounters>,
     ) -> Self {
         Self {
-            leadership: group.raft.server_metrics(),
+            server_metrics: group.raft.server_metrics(),
             group,
-            intake,
-            own_batches,
-            time,
+            leader_queue,
+            batch_cache,
+            entry_time,
             counters,
             in_flight: FuturesUnordered::new(),
         }
@@ -72,52 +73,53 @@ impl EntryWriter {
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         let mut stop = self.group.watch_stop();
-        let mut leading = self.leading_term();
-        let depth = self.group.config.limits.entries_in_flight.max(1);
-        let time = Arc::clone(&self.time);
-        let mut ready = pin!(time.ready().fuse());
-        let mut is_ready = false;
+        let mut last_term = self.leader_term();
+        let max_in_flight = self.group.config.limits.entries_in_flight.max(1);
+        let entry_time = Arc::clone(&self.entry_time);
+        let mut clock_ready = pin!(entry_time.ready().fuse());
+        let mut is_clock_ready = false;
         loop {
             tokio::select! {
                 biased;
                 () = stop.stopped() => break,
-                Some(written) = self.in_flight.next() => self.settle(written),
-                Ok(()) = self.leadership.changed() => {
-                    let now = self.leading_term();
-                    if leading.is_some() && now != leading {
-                        self.abandon();
+                Some(finished) = self.in_flight.next() => self.respond(finished),
+                Ok(()) = self.server_metrics.changed() => {
+                    let term = self.leader_term();
+                    if last_term.is_some() && term != last_term {
+                        self.abandon_in_flight();
                     }
-                    leading = now;
+                    last_term = term;
                 }
-                () = &mut ready => is_ready = true,
-                requests = self.intake.take(), if is_ready && self.in_flight.len() < depth => {
+                () = &mut clock_ready => is_clock_ready = true,
+                requests = self.leader_queue.next_batch(), if is_clock_ready && self.in_flight.len() < max_in_flight => {
                     self.write(requests).await;
                 }
             }
         }
-        self.intake.close();
+        self.leader_queue.close();
     }
 
-    /// The term in which this node leads, if it does.
-    fn leading_term(&mut self) -> Option<u64> {
-        let metrics = self.leadership.borrow_and_update();
-        let leads = leader_of(&metrics) == Some(metrics.id);
-        leads.then_some(metrics.vote.leader_id.term)
+    /// The current term, if this node is the leader.
+    fn leader_term(&mut self) -> Option<u64> {
+        let metrics = self.server_metrics.borrow_and_update();
+        let is_leader = current_leader(&metrics) == Some(metrics.id);
+        is_leader.then_some(metrics.vote.leader_id.term)
     }
 
-    /// This node does not lead any more. openraft keeps silent about an entry
-    /// whose fate the next leader decides, so nobody must wait for it here.
-    fn abandon(&mut self) {
+    /// Fails all pending requests after losing leadership. openraft never reports on an entry whose
+    /// fate is left to the next leader, so callers must retry there.
+    fn abandon_in_flight(&mut self) {
         self.in_flight = FuturesUnordered::new();
-        self.own_batches.clear();
-        let leader = leader_of(&self.leadership.borrow());
-        self.intake.refuse_all(&Refusal::NotLeader { leader });
+        self.batch_cache.clear();
+        let leader = current_leader(&self.server_metrics.borrow());
+        self.leader_queue.refuse_all(&Refusal::NotLeader { leader });
     }
 
+    /// Submits `requests` to openraft as one entry, without waiting for the commit.
     async fn write(&mut self, requests: Vec<Request>) {
-        let keys: Vec<_> = requests.iter().map(RequestKey::of).collect();
+        let keys: Vec<_> = requests.iter().map(RequestKey::from_request).collect();
         let batch = Batch {
-            time: self.time.now(),
+            time: self.entry_time.now(),
             requests,
         };
         let encoded = wire::encode_batch(&batch);
@@ -126,19 +128,19 @@ impl EntryWriter {
                 bytes: encoded.len() as u64,
                 limit: MAX_ENTRY_BYTES as u64,
             };
-            return self.settle(Written {
+            return self.respond(FinishedEntry {
                 keys,
                 result: Err(refusal),
             });
         }
-        let encoded = Bytes::from(wire::pack_batch(encoded));
+        let encoded = Bytes::from(wire::compress_batch(encoded));
         self.counters.entries.fetch_add(1, Relaxed);
         self.counters.bytes.fetch_add(encoded.len() as u64, Relaxed);
-        self.own_batches.put(encoded.clone(), batch);
-        let written = self.group.raft.client_write_ff(Payload(encoded)).await;
-        let Ok(receiver) = written else {
+        self.batch_cache.put(encoded.clone(), batch);
+        let submitted = self.group.raft.client_write_ff(Payload(encoded)).await;
+        let Ok(receiver) = submitted else {
             let result = Err(Refusal::Stopped);
-            return self.settle(Written { keys, result });
+            return self.respond(FinishedEntry { keys, result });
         };
         self.in_flight.push(Box::pin(async move {
             let result = match receiver.await {
@@ -150,22 +152,27 @@ impl EntryWriter {
                     Err(Refusal::Stopped)
                 }
             };
-            Written { keys, result }
+            FinishedEntry { keys, result }
         }));
     }
 
-    fn settle(&self, written: Written) {
-        self.intake.expect(written.keys.len());
-        match written.result {
+    /// Sends each request's outcome, or the entry's error, to its callers.
+    fn respond(&self, finished: FinishedEntry) {
+        self.leader_queue.expect_more(finished.keys.len());
+        match finished.result {
             Ok(Outcomes(outcomes)) => {
-                assert_eq!(outcomes.len(), written.keys.len(), "one outcome a request");
-                for (key, outcome) in written.keys.into_iter().zip(outcomes) {
-                    self.intake.answer(key, &Ok(outcome));
+                assert_eq!(
+                    outcomes.len(),
+                    finished.keys.len(),
+                    "expected one outcome per request"
+                );
+                for (key, outcome) in finished.keys.into_iter().zip(outcomes) {
+                    self.leader_queue.respond(key, &Ok(outcome));
                 }
             }
             Err(refusal) => {
-                for key in written.keys {
-                    self.intake.answer(key, &Err(refusal.clone()));
+                for key in finished.keys {
+                    self.leader_queue.respond(key, &Err(refusal.clone()));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The leader's side of proposals: what waits to become an entry.
+//! The leader's queue of requests, from all nodes, that wait to be batched into a Raft entry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
@@ -11,38 +11,37 @@ use quorate_model::state::reply::RequestOutcome;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::config::CoreLimits;
-use crate::raft::batching::gather;
-use crate::raft::types::{ServerMetrics, leader_of};
+use crate::raft::batching::wait_for_batch;
+use crate::raft::types::{ServerMetrics, current_leader};
 use crate::raft::wire::message::Refusal;
 
-/// What a batch adds around its requests, and to spare.
+/// A generous allowance for a batch's framing around its requests.
 const BATCH_OVERHEAD_BYTES: usize = 64 * 1024;
-/// What a request adds around its commands.
+/// Allowance for a request's framing around its commands.
 const REQUEST_OVERHEAD_BYTES: usize = 128;
 /// The largest request that fits into an entry of its own.
 pub(crate) const MAX_REQUEST_BYTES: usize = MAX_ENTRY_BYTES - BATCH_OVERHEAD_BYTES;
-/// How often the leader steps aside in vain for nodes that may come back;
-/// their proposers step aside for their callers meanwhile.
-const PATIENCE: u32 = 24;
-/// How many calls may wait for one request: the first and its latest retries.
+/// How many times in a row to yield, with no new request arriving, before writing a batch. Higher
+/// than the proposers' limit, because they first yield for their own callers.
+const MAX_IDLE_YIELDS: u32 = 24;
+/// Maximum number of calls waiting for one request. A further retry evicts the oldest.
 const MAX_WAITERS: usize = 4;
 
-pub(crate) type Answer = Result<RequestOutcome, Refusal>;
+pub(crate) type RequestResult = Result<RequestOutcome, Refusal>;
 
-/// Names one request of one life of one node, however often it arrives.
+/// Identifies a request across retries: the sending node, its incarnation and a sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RequestKey {
     origin: Origin,
     sequence: Sequence,
 }
 
-/// Requests that wait for this node, as the leader, to write them; bounded by
-/// count and bytes. A retry of a request that is waiting or being written
-/// joins it.
+/// Requests waiting to be written to the log, bounded by count and bytes; when full, new requests
+/// fail with `Overloaded`. A retry of a queued or in-flight request shares its result.
 #[derive(Debug)]
 pub(crate) struct LeaderQueue {
     limits: CoreLimits,
-    leadership: watch::Receiver<ServerMetrics>,
+    server_metrics: watch::Receiver<ServerMetrics>,
     node: u64,
     state: Mutex<State>,
     arrived: Notify,
@@ -50,18 +49,18 @@ pub(crate) struct LeaderQueue {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Everything that waits or is being written.
-    callers: BTreeMap<RequestKey, Vec<oneshot::Sender<Answer>>>,
-    /// What waits, in order of arrival.
+    /// The callers of every queued or in-flight request.
+    callers: BTreeMap<RequestKey, Vec<oneshot::Sender<RequestResult>>>,
+    /// Queued requests and their sizes in bytes, in arrival order.
     waiting: VecDeque<(Request, usize)>,
     bytes: usize,
-    /// How many are likely to wait soon: see [`gather`].
-    expected: usize,
+    /// The queue length that is likely to be reached soon; see [`wait_for_batch`].
+    expected_len: usize,
     is_closed: bool,
 }
 
 impl RequestKey {
-    pub(crate) fn of(request: &Request) -> Self {
+    pub(crate) fn from_request(request: &Request) -> Self {
         Self {
             origin: request.origin,
             sequence: request.sequence,
@@ -73,39 +72,43 @@ impl LeaderQueue {
     pub(crate) fn new(
         limits: CoreLimits,
         node: u64,
-        leadership: watch::Receiver<ServerMetrics>,
+        server_metrics: watch::Receiver<ServerMetrics>,
     ) -> Self {
         Self {
             limits,
-            leadership,
+            server_metrics,
             node,
             state: Mutex::default(),
             arrived: Notify::new(),
         }
     }
 
-    /// Has the request written and waits for its outcome; `encoded` is its
-    /// size on the wire if it came from there.
-    pub(crate) async fn submit(&self, request: Request, encoded: Option<usize>) -> Answer {
-        self.check_leading()?;
-        let receiver = self.enter(request, encoded)?;
+    /// Queues the request and waits for its outcome. `encoded_len` is its size on the wire, if it
+    /// arrived over the network; otherwise the size is estimated.
+    pub(crate) async fn submit(
+        &self,
+        request: Request,
+        encoded_len: Option<usize>,
+    ) -> RequestResult {
+        self.check_is_leader()?;
+        let receiver = self.enqueue(request, encoded_len)?;
         self.arrived.notify_one();
         receiver.await.unwrap_or(Err(Refusal::Stopped))
     }
 
-    fn enter(
+    fn enqueue(
         &self,
         request: Request,
-        encoded: Option<usize>,
-    ) -> Result<oneshot::Receiver<Answer>, Refusal> {
-        let bytes = encoded.unwrap_or_else(|| request_bytes(&request));
+        encoded_len: Option<usize>,
+    ) -> Result<oneshot::Receiver<RequestResult>, Refusal> {
+        let bytes = encoded_len.unwrap_or_else(|| request_bytes(&request));
         if bytes > MAX_REQUEST_BYTES {
             return Err(Refusal::TooLarge {
                 bytes: bytes as u64,
                 limit: MAX_REQUEST_BYTES as u64,
             });
         }
-        let key = RequestKey::of(&request);
+        let key = RequestKey::from_request(&request);
         let (sender, receiver) = oneshot::channel();
         let mut state = self.lock();
         if state.is_closed {
@@ -119,8 +122,8 @@ impl LeaderQueue {
             callers.push(sender);
             return Ok(receiver);
         }
-        if state.waiting.len() >= self.limits.intake_requests
-            || state.bytes + bytes > self.limits.intake_bytes
+        if state.waiting.len() >= self.limits.leader_queue_requests
+            || state.bytes + bytes > self.limits.leader_queue_bytes
         {
             return Err(Refusal::Overloaded);
         }
@@ -130,27 +133,27 @@ impl LeaderQueue {
         Ok(receiver)
     }
 
-    /// Waits for requests; as many as fit into one entry.
-    pub(crate) async fn take(&self) -> Vec<Request> {
+    /// Waits for requests and returns as many as fit into one entry.
+    pub(crate) async fn next_batch(&self) -> Vec<Request> {
         loop {
-            let expected = self.lock().expected;
+            let expected_len = self.lock().expected_len;
             if self.len() > 0 {
-                gather(expected, PATIENCE, || self.len()).await;
+                wait_for_batch(expected_len, MAX_IDLE_YIELDS, || self.len()).await;
             }
-            let taken = self.try_take();
-            if !taken.is_empty() {
-                return taken;
+            let batch = self.try_next_batch();
+            if !batch.is_empty() {
+                return batch;
             }
             self.arrived.notified().await;
         }
     }
 
-    fn try_take(&self) -> Vec<Request> {
+    fn try_next_batch(&self) -> Vec<Request> {
         let mut state = self.lock();
         let mut bytes = 0;
-        let mut taken = Vec::new();
-        while let Some((_, next)) = state.waiting.front() {
-            if taken.len() == MAX_REQUESTS || bytes + next > MAX_REQUEST_BYTES {
+        let mut batch = Vec::new();
+        while let Some((_, next_size)) = state.waiting.front() {
+            if batch.len() == MAX_REQUESTS || bytes + next_size > MAX_REQUEST_BYTES {
                 break;
             }
             let Some((request, size)) = state.waiting.pop_front() else {
@@ -158,34 +161,35 @@ impl LeaderQueue {
             };
             state.bytes -= size;
             bytes += size;
-            taken.push(request);
+            batch.push(request);
         }
-        taken
+        batch
     }
 
-    /// So many requests are about to be answered, and their nodes may have
-    /// gathered the next.
-    pub(crate) fn expect(&self, requests: usize) {
+    /// Records that `requests` requests are about to complete, so that the next batch briefly waits
+    /// for their nodes' next requests.
+    pub(crate) fn expect_more(&self, requests: usize) {
         let mut state = self.lock();
-        state.expected = state.waiting.len() + requests;
+        state.expected_len = state.waiting.len() + requests;
     }
 
-    pub(crate) fn answer(&self, key: RequestKey, answer: &Answer) {
+    /// Sends `result` to all callers waiting for the request.
+    pub(crate) fn respond(&self, key: RequestKey, result: &RequestResult) {
         let callers = self.lock().callers.remove(&key).unwrap_or_default();
         for caller in callers {
-            // Whoever dropped its end doesn't want to know.
-            let _ = caller.send(answer.clone());
+            // The caller may have stopped waiting.
+            let _ = caller.send(result.clone());
         }
     }
 
-    /// Answers all that wait or are being written. They may still be applied:
-    /// the callers retry under the same sequence.
+    /// Fails all queued and in-flight requests. They may still be applied, so callers retry with
+    /// the same sequence number.
     pub(crate) fn refuse_all(&self, refusal: &Refusal) {
         let callers = {
             let mut state = self.lock();
             state.waiting.clear();
             state.bytes = 0;
-            state.expected = 0;
+            state.expected_len = 0;
             std::mem::take(&mut state.callers)
         };
         for caller in callers.into_values().flatten() {
@@ -198,13 +202,13 @@ impl LeaderQueue {
         self.refuse_all(&Refusal::Stopped);
     }
 
-    /// Requests that wait.
+    /// The number of queued requests, excluding those in flight.
     pub(crate) fn len(&self) -> usize {
         self.lock().waiting.len()
     }
 
-    fn check_leading(&self) -> Result<(), Refusal> {
-        let leader = leader_of(&self.leadership.borrow());
+    fn check_is_leader(&self) -> Result<(), Refusal> {
+        let leader = current_leader(&self.server_metrics.borrow());
         if leader == Some(self.node) {
             return Ok(());
         }
@@ -214,12 +218,13 @@ impl LeaderQueue {
     fn lock(&self) -> MutexGuard<'_, State> {
         match self.state.lock() {
             Ok(state) => state,
-            Err(_) => panic!("the intake is unusable: a change of it panicked before"),
+            Err(_) => panic!("leader queue mutex poisoned"),
         }
     }
 }
 
+/// Estimates the encoded size of a request.
 fn request_bytes(request: &Request) -> usize {
-    let commands: usize = request.commands.iter().map(command_bytes).sum();
-    REQUEST_OVERHEAD_BYTES + commands
+    let total_command_bytes: usize = request.commands.iter().map(command_bytes).sum();
+    REQUEST_OVERHEAD_BYTES + total_command_bytes
 }

@@ -1,4 +1,14 @@
-//! (module documentation missing)
+//! The write path: turns callers' commands into committed Raft entries.
+//!
+//! Each node combines its callers' commands into one *request* at a time. The leader combines the
+//! requests of all nodes into a *batch*, which becomes one log entry.
+//!
+//! - `queue`: commands waiting on the proposing node.
+//! - `proposer`: builds requests and retries them until a leader responds.
+//! - `relay`: forwards requests from nodes outside the Raft group.
+//! - `leader_queue`: requests waiting on the leader.
+//! - `entry_writer`: writes batches to the log and returns the outcomes.
+//! - `batch_cache`: lets the leader apply its own batches without decoding them.
 
 pub(crate) mod batch_cache;
 pub(crate) mod entry_writer;

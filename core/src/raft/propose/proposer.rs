@@ -1,15 +1,14 @@
-//! Gets the commands of this node's callers committed, exactly once.
+//! Commits the commands of this node's callers through Raft, exactly once.
 //!
 //! ```text
-//! propose -> ProposalQueue -> one Request in flight -> the leader's intake
-//!                ^ the next one gathers meanwhile        | outcome
-//! callers <----------------------------------------------+
+//! propose -> ProposalQueue -> one Request in flight -> LeaderQueue on the leader
+//!    ^                                                      |
+//!    +----------------------- outcome ----------------------+
 //! ```
 //!
-//! There is no timer: an idle node sends a lone command at once, a busy one
-//! sends whatever gathered while the last request was in flight. A request
-//! keeps its sequence through all retries, so the cluster applies it once
-//! however often it arrives.
+//! There is no batching timer: an idle node sends a single command at once, and a busy one sends
+//! whatever was queued while the previous request was in flight. A request keeps its sequence
+//! number across retries, so the cluster applies it once however often it arrives.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,57 +28,59 @@ use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::propose::queue::{Proposal, ProposalQueue};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
-/// A command took effect.
+/// The result of a committed and applied command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// The revision at which it was first applied.
+    /// The revision (Raft log index) at which the command was first applied.
     pub revision: Revision,
     pub reply: Reply,
 }
 
-/// Several commands took effect, all at one revision.
+/// The result of several commands that were applied together in one entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedMany {
     pub revision: Revision,
-    /// One a command, in order.
+    /// One reply per command, in order.
     pub replies: Vec<Reply>,
 }
 
-/// Why there is no reply.
+/// Why a proposal produced no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Sent, and not answered in time: it may be applied now, later or never.
-    #[error("no answer in time; the outcome is unknown: the cluster may have no majority")]
+    /// The request was sent but timed out. It may have been applied, or may be applied later.
+    #[error("proposal timed out and its outcome is unknown; the cluster may have no quorum")]
     Timeout,
-    /// The deadline passed before it was sent: it is not applied.
-    #[error("not sent in time; nothing was changed: try again")]
+    /// The proposal timed out, or the node stopped, before it was sent. It will not be applied.
+    #[error("proposal was not sent in time; nothing was changed, try again")]
     NotSent,
-    #[error("too many commands wait already; nothing was changed: try again later")]
+    #[error("the proposal queue is full; nothing was changed, try again later")]
     Overloaded,
-    #[error("{bytes} bytes exceed the {limit} of one request; nothing was changed")]
+    #[error("{bytes} bytes exceed the request limit of {limit}; nothing was changed")]
     TooLarge { bytes: usize, limit: usize },
-    #[error("{commands} commands exceed the {limit} of one request; nothing was changed")]
+    #[error("{commands} commands exceed the request limit of {limit}; nothing was changed")]
     TooMany { commands: usize, limit: usize },
     #[error("a request needs at least one command; nothing was changed")]
     NoCommands,
-    /// Refused as a whole. A retry may be refused after an earlier attempt was
-    /// applied, when this life of the node was declared over in between: to the
-    /// cluster, what that life did is gone either way.
-    #[error("the cluster refused this node's request: {0}")]
+    /// The whole request was rejected. An earlier attempt may have been applied if this node's
+    /// incarnation was ended between retries, but the cluster discards that incarnation's work
+    /// either way.
+    #[error("the cluster rejected this node's request: {0}")]
     Rejected(RequestRejection),
     #[error("this node is stopping; the outcome is unknown")]
     Stopped,
 }
 
+/// The task that sends this node's queued commands to the leader, one request at a time.
 pub(crate) struct Proposer {
     group: Arc<Group>,
     queue: Arc<ProposalQueue>,
-    intake: Arc<LeaderQueue>,
+    leader_queue: Arc<LeaderQueue>,
     counters: Arc<ProposerCounters>,
     origin: Origin,
-    next: Sequence,
+    next_sequence: Sequence,
 }
 
+/// Totals since startup.
 #[derive(Debug, Default)]
 pub(crate) struct ProposerCounters {
     pub(crate) requests: AtomicU64,
@@ -87,24 +88,24 @@ pub(crate) struct ProposerCounters {
     pub(crate) retries: AtomicU64,
 }
 
-/// What `propose` does.
+/// Queues `commands` and waits up to `timeout` for their replies.
 pub(crate) async fn propose(
     queue: &ProposalQueue,
     commands: Vec<Command>,
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<Replies, ProposeError> {
     let mut ticket = queue.push(commands)?;
-    let at = Instant::now() + deadline;
-    match tokio::time::timeout_at(at, &mut ticket.reply).await {
+    let deadline = Instant::now() + timeout;
+    match tokio::time::timeout_at(deadline, &mut ticket.reply).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(ProposeError::Stopped),
-        Err(_) if queue.give_up(ticket) => Err(ProposeError::NotSent),
+        Err(_) if queue.cancel(ticket) => Err(ProposeError::NotSent),
         Err(_) => Err(ProposeError::Timeout),
     }
 }
 
-/// It takes as long as it takes; for who does not wait for the end, the outcome is unknown.
-pub(crate) async fn propose_patiently(
+/// Queues `commands` and waits indefinitely. If the future is dropped, the outcome is unknown.
+pub(crate) async fn propose_without_timeout(
     queue: &ProposalQueue,
     commands: Vec<Command>,
 ) -> Result<Replies, ProposeError> {
@@ -112,15 +113,16 @@ pub(crate) async fn propose_patiently(
     ticket.reply.await.map_err(|_| ProposeError::Stopped)?
 }
 
-/// What `propose_many` does. The leader answers before its followers have applied the entry.
-pub(crate) async fn propose_and_see(
+/// Like `propose_without_timeout`, but also waits until this node has applied the entry, since the
+/// leader responds before its followers have done so.
+pub(crate) async fn propose_and_wait_applied(
     queue: &ProposalQueue,
     commands: Vec<Command>,
     mut applied: watch::Receiver<u64>,
 ) -> Result<Replies, ProposeError> {
-    let replies = propose_patiently(queue, commands).await?;
-    let is_seen = applied.wait_for(|count| *count > replies.revision.get());
-    is_seen.await.map_err(|_| ProposeError::Stopped)?;
+    let replies = propose_without_timeout(queue, commands).await?;
+    let applied_locally = applied.wait_for(|count| *count > replies.revision.get());
+    applied_locally.await.map_err(|_| ProposeError::Stopped)?;
     Ok(replies)
 }
 
@@ -128,17 +130,17 @@ impl Proposer {
     pub(crate) fn new(
         group: Arc<Group>,
         queue: Arc<ProposalQueue>,
-        intake: Arc<LeaderQueue>,
+        leader_queue: Arc<LeaderQueue>,
         counters: Arc<ProposerCounters>,
     ) -> Self {
         let origin = group.origin();
         Self {
             group,
             queue,
-            intake,
+            leader_queue,
             counters,
             origin,
-            next: Sequence::new(1),
+            next_sequence: Sequence::new(1),
         }
     }
 
@@ -149,38 +151,38 @@ impl Proposer {
             let proposals = tokio::select! {
                 biased;
                 () = stop.stopped() => break,
-                proposals = self.queue.take() => proposals,
+                proposals = self.queue.next_batch() => proposals,
             };
-            let (request, callers) = self.make_request(proposals);
+            let (request, callers) = self.build_request(proposals);
             let outcome = tokio::select! {
                 biased;
                 () = stop.stopped() => {
-                    callers.into_iter().for_each(|caller| caller.answer(Err(ProposeError::Stopped)));
+                    callers.into_iter().for_each(|caller| caller.respond(Err(ProposeError::Stopped)));
                     break;
                 }
                 outcome = self.submit(&request) => outcome,
             };
-            self.queue.expect(callers.len());
-            distribute(callers, outcome);
+            self.queue.expect_more(callers.len());
+            distribute_replies(callers, outcome);
         }
         for proposal in self.queue.close() {
-            // Whoever dropped its end doesn't want to know.
+            // The caller may have stopped waiting.
             let _ = proposal.reply.send(Err(ProposeError::NotSent));
         }
     }
 
-    fn make_request(&mut self, proposals: Vec<Proposal>) -> (Request, Vec<Caller>) {
+    fn build_request(&mut self, proposals: Vec<Proposal>) -> (Request, Vec<Caller>) {
         let mut commands = Vec::with_capacity(proposals.len());
         let mut callers = Vec::with_capacity(proposals.len());
         for proposal in proposals {
             callers.push(Caller {
-                commands: proposal.commands.len(),
+                command_count: proposal.commands.len(),
                 reply: proposal.reply,
             });
             commands.extend(proposal.commands);
         }
-        let sequence = self.next;
-        self.next = sequence.next();
+        let sequence = self.next_sequence;
+        self.next_sequence = sequence.next();
         self.counters.requests.fetch_add(1, Relaxed);
         self.counters
             .commands
@@ -193,14 +195,14 @@ impl Proposer {
         (request, callers)
     }
 
-    /// Offers the request to one leader after the other until one answers.
+    /// Sends the request to the current leader, retrying until a leader returns an outcome.
     async fn submit(&self, request: &Request) -> Result<RequestOutcome, ProposeError> {
         let mut encoded = None;
         let mut search = self.group.search_leader();
         loop {
             let leader = search.next().await;
             let attempt = if leader == self.group.node() {
-                self.intake
+                self.leader_queue
                     .submit(request.clone(), None)
                     .await
                     .map_err(LeaderCallError::Refused)
@@ -212,7 +214,7 @@ impl Proposer {
                 self.group
                     .call_leader(leader, message.clone())
                     .await
-                    .and_then(|answer| decode_answer(answer, request))
+                    .and_then(|response| decode_response(response, request))
             };
             match attempt {
                 Ok(outcome) => return Ok(outcome),
@@ -223,65 +225,70 @@ impl Proposer {
                 }
                 Err(error) => {
                     self.counters.retries.fetch_add(1, Relaxed);
-                    search.failed(&error);
+                    search.record_failure(&error);
                 }
             }
         }
     }
 }
 
-/// Who waits for how many of a request's replies.
+/// A caller waiting for its share of a request's replies.
 struct Caller {
-    commands: usize,
+    command_count: usize,
     reply: tokio::sync::oneshot::Sender<Result<Replies, ProposeError>>,
 }
 
 impl Caller {
-    fn answer(self, answer: Result<Replies, ProposeError>) {
-        // Whoever dropped its end doesn't want to know.
-        let _ = self.reply.send(answer);
+    fn respond(self, result: Result<Replies, ProposeError>) {
+        // The caller may have stopped waiting.
+        let _ = self.reply.send(result);
     }
 }
 
-fn decode_answer(
+fn decode_response(
     response: PeerResponse,
     request: &Request,
 ) -> Result<RequestOutcome, LeaderCallError> {
     let PeerResponse::Proposed { outcome } = response else {
-        return Err(LeaderCallError::Unexpected);
+        return Err(LeaderCallError::UnexpectedResponse);
     };
     let outcome = wire::decode_outcome(&outcome)
         .map_err(|error| LeaderCallError::Refused(Refusal::from(error)))?;
     match &outcome {
         Ok(replies) if replies.replies.len() != request.commands.len() => {
-            Err(LeaderCallError::Unexpected)
+            Err(LeaderCallError::UnexpectedResponse)
         }
         _ => Ok(outcome),
     }
 }
 
-fn distribute(callers: Vec<Caller>, outcome: Result<RequestOutcome, ProposeError>) {
+/// Splits a request's replies among its callers in order, or sends them all the error.
+fn distribute_replies(callers: Vec<Caller>, outcome: Result<RequestOutcome, ProposeError>) {
     let replies = match outcome {
         Ok(Ok(replies)) => replies,
         Ok(Err(rejection)) => {
             let error = ProposeError::Rejected(rejection);
             return callers
                 .into_iter()
-                .for_each(|caller| caller.answer(Err(error.clone())));
+                .for_each(|caller| caller.respond(Err(error.clone())));
         }
         Err(error) => {
             return callers
                 .into_iter()
-                .for_each(|caller| caller.answer(Err(error.clone())));
+                .for_each(|caller| caller.respond(Err(error.clone())));
         }
     };
-    let expected: usize = callers.iter().map(|caller| caller.commands).sum();
-    assert_eq!(replies.replies.len(), expected, "one reply a command");
+    let expected: usize = callers.iter().map(|caller| caller.command_count).sum();
+    assert_eq!(
+        replies.replies.len(),
+        expected,
+        "expected one reply per command"
+    );
     let revision = replies.revision;
-    let mut rest = replies.replies.into_iter();
+    let mut remaining = replies.replies.into_iter();
     for caller in callers {
-        let replies = rest.by_ref().take(caller.commands).collect();
-        caller.answer(Ok(Replies { revision, replies }));
+        let replies = remaining.by_ref().take(caller.command_count).collect();
+        caller.respond(Ok(Replies { revision, replies }));
     }
 }
 
@@ -289,7 +296,7 @@ impl fmt::Debug for Proposer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Proposer")
             .field("origin", &self.origin)
-            .field("next", &self.next)
+            .field("next", &self.next_sequence)
             .finish_non_exhaustive()
     }
 }

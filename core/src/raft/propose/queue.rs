@@ -1,4 +1,5 @@
-//! What the callers of this node want committed, while it waits.
+//! The queue of commands that this node's callers have proposed but that have not yet been sent to
+//! the Raft leader.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -9,14 +10,14 @@ use quorate_model::state::reply::Replies;
 use tokio::sync::{Notify, oneshot};
 
 use crate::config::CoreLimits;
-use crate::raft::batching::gather;
+use crate::raft::batching::wait_for_batch;
 use crate::raft::propose::proposer::ProposeError;
 
-/// How often the proposer steps aside in vain for callers that may come back.
-const PATIENCE: u32 = 6;
+/// How many times in a row to yield, with no new proposal arriving, before sending a request.
+const MAX_IDLE_YIELDS: u32 = 6;
 
-/// Bounded by commands and bytes; full means `Overloaded` for the caller. What
-/// arrives while a request is in flight becomes the next request.
+/// Bounded by command count and bytes; when full, callers get `Overloaded`. Proposals that arrive
+/// while a request is in flight form the next request.
 #[derive(Debug)]
 pub(crate) struct ProposalQueue {
     limits: CoreLimits,
@@ -32,10 +33,11 @@ pub(crate) struct Proposal {
     bytes: usize,
 }
 
-/// A caller's hold on its proposal.
+/// Lets a caller await or cancel its proposal.
 #[derive(Debug)]
-pub(crate) struct Ticket {
-    number: u64,
+pub(crate) struct ProposalHandle {
+    /// The number of proposals that were pushed before this one.
+    position: u64,
     pub(crate) reply: oneshot::Receiver<Result<Replies, ProposeError>>,
 }
 
@@ -44,11 +46,11 @@ struct State {
     waiting: VecDeque<Proposal>,
     commands: usize,
     bytes: usize,
-    /// Proposals that ever arrived, and those of them that were taken.
-    arrived: u64,
-    taken: u64,
-    /// How many are likely to wait soon: see [`gather`].
-    expected: usize,
+    /// Running totals, which tell whether a given proposal has left the queue.
+    total_pushed: u64,
+    total_popped: u64,
+    /// The number of proposals that are likely to be queued soon; see [`wait_for_batch`].
+    expected_len: usize,
     is_closed: bool,
 }
 
@@ -61,8 +63,9 @@ impl ProposalQueue {
         }
     }
 
-    pub(crate) fn push(&self, commands: Vec<Command>) -> Result<Ticket, ProposeError> {
-        // What weighs nothing would not be bounded.
+    pub(crate) fn push(&self, commands: Vec<Command>) -> Result<ProposalHandle, ProposeError> {
+        // Empty proposals would not count towards the limits, so the queue could grow without
+        // bound.
         if commands.is_empty() {
             return Err(ProposeError::NoCommands);
         }
@@ -94,46 +97,47 @@ impl ProposalQueue {
             reply,
             bytes,
         });
-        let number = state.arrived;
-        state.arrived += 1;
+        let position = state.total_pushed;
+        state.total_pushed += 1;
         drop(state);
         self.arrived.notify_one();
-        Ok(Ticket {
-            number,
+        Ok(ProposalHandle {
+            position,
             reply: receiver,
         })
     }
 
-    /// Gives a proposal up. True: it was never taken, so it is not applied.
-    pub(crate) fn give_up(&self, mut ticket: Ticket) -> bool {
-        // Closed under the lock: whoever takes it later sees that and drops it.
+    /// Cancels a proposal. Returns `true` if it was still queued and so will never be applied.
+    pub(crate) fn cancel(&self, mut handle: ProposalHandle) -> bool {
+        // Close the channel under the lock, so that `try_next_batch` is sure to skip the proposal.
         let state = self.lock();
-        ticket.reply.close();
-        ticket.number >= state.taken
+        handle.reply.close();
+        handle.position >= state.total_popped
     }
 
-    /// So many callers are about to be answered and may come back.
-    pub(crate) fn expect(&self, callers: usize) {
+    /// Records that `callers` callers are about to get replies, so that the next request briefly
+    /// waits for their next proposals.
+    pub(crate) fn expect_more(&self, callers: usize) {
         let mut state = self.lock();
-        state.expected = state.waiting.len() + callers;
+        state.expected_len = state.waiting.len() + callers;
     }
 
-    /// Waits for proposals; as many as fit into one request, in order.
-    pub(crate) async fn take(&self) -> Vec<Proposal> {
+    /// Waits for proposals and returns, in order, as many as fit into one request.
+    pub(crate) async fn next_batch(&self) -> Vec<Proposal> {
         loop {
-            let expected = self.lock().expected;
-            if self.count() > 0 {
-                gather(expected, PATIENCE, || self.count()).await;
+            let expected_len = self.lock().expected_len;
+            if self.proposal_count() > 0 {
+                wait_for_batch(expected_len, MAX_IDLE_YIELDS, || self.proposal_count()).await;
             }
-            let taken = self.try_take();
-            if !taken.is_empty() {
-                return taken;
+            let batch = self.try_next_batch();
+            if !batch.is_empty() {
+                return batch;
             }
             self.arrived.notified().await;
         }
     }
 
-    /// Refuses what comes from now on and hands back what still waits.
+    /// Rejects all future proposals and returns the queued ones.
     pub(crate) fn close(&self) -> Vec<Proposal> {
         let mut state = self.lock();
         state.is_closed = true;
@@ -142,19 +146,18 @@ impl ProposalQueue {
         state.waiting.drain(..).collect()
     }
 
-    fn count(&self) -> usize {
+    fn proposal_count(&self) -> usize {
         self.lock().waiting.len()
     }
 
-    /// Commands that wait.
-    pub(crate) fn len(&self) -> usize {
+    pub(crate) fn command_count(&self) -> usize {
         self.lock().commands
     }
 
-    fn try_take(&self) -> Vec<Proposal> {
+    fn try_next_batch(&self) -> Vec<Proposal> {
         let mut state = self.lock();
         let (mut commands, mut bytes) = (0, 0);
-        let mut taken = Vec::new();
+        let mut batch = Vec::new();
         while let Some(next) = state.waiting.front() {
             let fits = commands + next.commands.len() <= self.limits.request_commands
                 && bytes + next.bytes <= self.limits.request_bytes;
@@ -164,7 +167,7 @@ impl ProposalQueue {
             let Some(proposal) = state.waiting.pop_front() else {
                 break;
             };
-            state.taken += 1;
+            state.total_popped += 1;
             state.commands -= proposal.commands.len();
             state.bytes -= proposal.bytes;
             if proposal.reply.is_closed() {
@@ -172,15 +175,15 @@ impl ProposalQueue {
             }
             commands += proposal.commands.len();
             bytes += proposal.bytes;
-            taken.push(proposal);
+            batch.push(proposal);
         }
-        taken
+        batch
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         match self.state.lock() {
             Ok(state) => state,
-            Err(_) => panic!("the proposal queue is unusable: a change of it panicked before"),
+            Err(_) => panic!("proposal queue mutex poisoned"),
         }
     }
 }

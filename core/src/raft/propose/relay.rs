@@ -1,4 +1,4 @@
-//! Requests of replicants on their way to the leader.
+//! Forwards write requests from replicants, which are not Raft members, to the current leader.
 
 use bytes::Bytes;
 use quorate_model::protocol::feed::FeedRefusal;
@@ -9,11 +9,11 @@ use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
-/// Offers the request to one leader after the other until one answers; returns the encoded
-/// outcome. The request keeps its sequence, so it is applied once however often it arrives.
+/// Retries until a leader responds, and returns the encoded outcome. `encoded` is `request` as
+/// received. The request keeps its sequence number, so it is applied once however often it arrives.
 pub(crate) async fn relay(
     group: &Group,
-    intake: &LeaderQueue,
+    leader_queue: &LeaderQueue,
     request: Request,
     encoded: &[u8],
 ) -> Result<Vec<u8>, FeedRefusal> {
@@ -22,18 +22,20 @@ pub(crate) async fn relay(
     loop {
         let leader = search.next().await;
         let attempt = if leader == group.node() {
-            let outcome = intake.submit(request.clone(), Some(encoded.len())).await;
-            let encoded = outcome.map(|outcome| wire::encode_outcome(&outcome));
-            encoded.map_err(LeaderCallError::Refused)
+            let outcome = leader_queue
+                .submit(request.clone(), Some(encoded.len()))
+                .await;
+            let encoded_outcome = outcome.map(|outcome| wire::encode_outcome(&outcome));
+            encoded_outcome.map_err(LeaderCallError::Refused)
         } else {
             let message = message.get_or_insert_with(|| {
                 let request = encoded.to_vec();
                 PeerRequest::Propose { request }.encode()
             });
-            let answer = group.call_leader(leader, message.clone()).await;
-            answer.and_then(|answer| match answer {
+            let result = group.call_leader(leader, message.clone()).await;
+            result.and_then(|response| match response {
                 PeerResponse::Proposed { outcome } => Ok(outcome),
-                _ => Err(LeaderCallError::Unexpected),
+                _ => Err(LeaderCallError::UnexpectedResponse),
             })
         };
         match attempt {
@@ -42,10 +44,10 @@ pub(crate) async fn relay(
                 return Err(FeedRefusal::TooLarge { bytes, limit });
             }
             Err(LeaderCallError::Refused(Refusal::Stopped)) if group.is_stopping() => {
-                let detail = String::from("the core that was asked is stopping");
-                return Err(FeedRefusal::Undecided { detail });
+                let detail = String::from("the core relaying the request is stopping");
+                return Err(FeedRefusal::Unavailable { detail });
             }
-            Err(error) => search.failed(&error),
+            Err(error) => search.record_failure(&error),
         }
     }
 }

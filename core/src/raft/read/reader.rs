@@ -1,10 +1,8 @@
-//! Linearizable reads on any core, and stale ones that say so.
+//! Linearizable and stale reads of the cluster state on any Raft member.
 //!
-//! ```text
-//! read -> this node's round -> the leader's round -> a majority still follows it
-//!           |  <- entries committed when the round began
-//!           +-> wait until they are applied here -> look at the state
-//! ```
+//! A linearizable read fetches a read index from the leader, which first confirms its leadership
+//! with a quorum. The read then waits until the local state has applied that many entries.
+//! Concurrent reads share one request, called a round, both on this node and on the leader.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,30 +21,32 @@ use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 use crate::state::machine;
 use crate::state::machine::SharedMachine;
 
-/// A value as of a revision that was current when the read began, or later.
+/// The result of a linearizable read. `revision`, a Raft log index, covers every write committed
+/// before the read began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Read<T> {
     pub revision: Revision,
     pub value: T,
 }
 
-/// A value as of some revision in the past.
+/// The result of a local read, which may miss recent writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stale<T> {
     pub revision: Revision,
     pub value: T,
-    /// The leader that this node follows, if it does.
+    /// The leader known to this node, if any.
     pub leader: Option<NodeId>,
-    /// True if this node is cut off as far as it knows: it knows no leader, or
-    /// it is one that no majority has answered lately.
-    pub is_cut_off: bool,
+    /// Whether this node knows of no leader, or is a leader that no quorum has acknowledged
+    /// recently.
+    pub is_isolated: bool,
 }
 
+/// Why a linearizable read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("no leader confirmed the read in time")]
     Timeout,
-    #[error("too many reads wait already; try again later")]
+    #[error("too many pending reads; try again later")]
     Overloaded,
     #[error("this node is stopping")]
     Stopped,
@@ -56,56 +56,58 @@ pub(crate) struct Reader {
     group: Arc<Group>,
     machine: SharedMachine,
     applied: watch::Receiver<u64>,
-    /// This node's own readers.
-    local: ReadRounds,
+    /// Batches the read-index requests of this node's readers.
+    local_reads: ReadRounds,
 }
 
 impl Reader {
-    pub(crate) fn new(group: Arc<Group>, machine: SharedMachine, local: ReadRounds) -> Self {
+    pub(crate) fn new(group: Arc<Group>, machine: SharedMachine, local_reads: ReadRounds) -> Self {
         let applied = machine::read(&machine).watch_applied();
         Self {
             applied,
             group,
             machine,
-            local,
+            local_reads,
         }
     }
 
     pub(crate) async fn read<T>(
         &self,
-        deadline: Duration,
-        look: impl FnOnce(&ClusterState) -> T,
+        timeout: Duration,
+        query: impl FnOnce(&ClusterState) -> T,
     ) -> Result<Read<T>, ReadError> {
-        let index = tokio::time::timeout_at(Instant::now() + deadline, self.catch_up());
-        index.await.map_err(|_| ReadError::Timeout)??;
-        let (revision, value) = self.look(look);
+        let caught_up = tokio::time::timeout_at(Instant::now() + timeout, self.catch_up());
+        caught_up.await.map_err(|_| ReadError::Timeout)??;
+        let (revision, value) = self.query(query);
         Ok(Read { revision, value })
     }
 
-    pub(crate) fn read_stale<T>(&self, look: impl FnOnce(&ClusterState) -> T) -> Stale<T> {
-        let (revision, value) = self.look(look);
+    pub(crate) fn read_stale<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> Stale<T> {
+        let (revision, value) = self.query(query);
         let leader = self.group.leader();
-        let quorum_ack = self.group.raft.metrics().borrow().millis_since_quorum_ack;
+        let since_quorum_ms = self.group.raft.metrics().borrow().millis_since_quorum_ack;
         let lease = self.group.config.election_timing().max;
-        let is_quiet = |millis: u64| u128::from(millis) > lease.as_millis();
+        let exceeds_lease = |millis: u64| u128::from(millis) > lease.as_millis();
         Stale {
             revision,
             value,
             leader,
-            is_cut_off: leader.is_none()
-                || (leader == Some(self.group.node()) && quorum_ack.is_some_and(is_quiet)),
+            is_isolated: leader.is_none()
+                || (leader == Some(self.group.node())
+                    && since_quorum_ms.is_some_and(exceeds_lease)),
         }
     }
 
-    fn look<T>(&self, look: impl FnOnce(&ClusterState) -> T) -> (Revision, T) {
+    fn query<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> (Revision, T) {
         let machine = machine::read(&self.machine);
         let state = machine.state();
-        (state.revision(), look(state))
+        (state.revision(), query(state))
     }
 
-    /// Waits until this node has applied all that was committed when called.
+    /// Waits until this node has applied everything that was committed before the call.
     async fn catch_up(&self) -> Result<(), ReadError> {
-        if self.group.config.planted.is(Mutant::StaleRead) {
+        // A deliberate bug, available in debug builds, that the linearizability checks must detect.
+        if self.group.config.mutant.is(Mutant::StaleRead) {
             return Ok(());
         }
         let index = self.read_index().await?;
@@ -116,53 +118,56 @@ impl Reader {
         }
     }
 
+    /// Gets a read index, retrying with backoff while there is no leader or no quorum.
     async fn read_index(&self) -> Result<ReadIndex, ReadError> {
         let mut search = self.group.search_leader();
         loop {
-            match self.local.join().await {
+            match self.local_reads.join().await {
                 Ok(index) => return Ok(index),
                 Err(Refusal::Stopped) if self.group.is_stopping() => {
                     return Err(ReadError::Stopped);
                 }
                 Err(Refusal::Overloaded) => return Err(ReadError::Overloaded),
-                Err(refusal) => search.failed(&LeaderCallError::Refused(refusal)),
+                Err(refusal) => search.record_failure(&LeaderCallError::Refused(refusal)),
             }
             search.next().await;
         }
     }
 }
 
-/// One round of this node's readers: asks whoever leads.
-pub(crate) async fn ask_leader(
+/// Runs one round for this node's readers: gets a read index from the current leader.
+pub(crate) async fn fetch_read_index(
     group: Arc<Group>,
-    leading: ReadRounds,
+    leader_reads: ReadRounds,
 ) -> Result<ReadIndex, Refusal> {
     let leader = group.leader().ok_or(Refusal::NotLeader { leader: None })?;
     if leader == group.node() {
-        return leading.join().await;
+        return leader_reads.join().await;
     }
     match group
         .call_leader(leader, PeerRequest::ReadIndex.encode())
         .await
     {
-        Ok(PeerResponse::ReadIndex { applied }) => Ok(applied),
+        Ok(PeerResponse::ReadIndex { read_index }) => Ok(read_index),
         Err(LeaderCallError::Refused(Refusal::NotLeader { leader })) => {
             Err(Refusal::NotLeader { leader })
         }
-        // Whatever it is, it is the leader's trouble and worth another try.
+        // Report any other failure as `NoQuorum`, so that the readers retry.
         Ok(_) | Err(_) => Err(Refusal::NoQuorum),
     }
 }
 
-/// One round of the leader: has a majority confirm that it leads.
+/// Runs one round on the leader: confirms leadership with a quorum and returns the read index.
 pub(crate) async fn confirm_leadership(group: Arc<Group>) -> Result<ReadIndex, Refusal> {
-    let least = {
-        let before = group.raft.server_metrics();
-        let before = before.borrow();
-        group.inherited.least_read(&before)
+    let min_index = {
+        let metrics = group.raft.server_metrics();
+        let metrics = metrics.borrow();
+        group.restored_leadership.min_read_index(&metrics)
     };
     match group.raft.get_read_log_id().await {
-        Ok((last, _)) => Ok(last.map_or(0, |last| last.index + 1).max(least)),
+        Ok((read_log_id, _)) => Ok(read_log_id
+            .map_or(0, |read_log_id| read_log_id.index + 1)
+            .max(min_index)),
         Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward))) => {
             Err(Refusal::NotLeader {
                 leader: forward.leader_id,

@@ -1,4 +1,4 @@
-//! Many readers, one question.
+//! Batches concurrent linearizable reads into rounds, each of which makes one read-index request.
 
 use std::future::Future;
 
@@ -7,33 +7,34 @@ use tokio::sync::{mpsc, oneshot};
 use crate::raft::group::StopSignal;
 use crate::raft::wire::message::Refusal;
 
-/// How many entries a state must have applied to serve a read.
+/// The number of entries that a state machine must have applied before it serves a read.
 pub(crate) type ReadIndex = u64;
-type Waiting = oneshot::Sender<Result<ReadIndex, Refusal>>;
+type ResponseSender = oneshot::Sender<Result<ReadIndex, Refusal>>;
 
-/// Gathers readers into rounds. A round answers those that came before it
-/// began, never one that came during it: that is what makes reads linearizable.
+/// The readers' handle. A round serves only readers that joined before it started; giving its
+/// result to a later reader would break linearizability.
 #[derive(Debug, Clone)]
 pub(crate) struct ReadRounds {
-    waiting: mpsc::Sender<Waiting>,
+    pending: mpsc::Sender<ResponseSender>,
 }
 
-/// Runs the rounds.
+/// The task side, which runs one round at a time.
 #[derive(Debug)]
 pub(crate) struct RoundRunner {
-    waiting: mpsc::Receiver<Waiting>,
+    pending: mpsc::Receiver<ResponseSender>,
 }
 
 impl ReadRounds {
-    pub(crate) fn new(limit: usize) -> (Self, RoundRunner) {
-        let (sender, receiver) = mpsc::channel(limit);
-        (Self { waiting: sender }, RoundRunner { waiting: receiver })
+    pub(crate) fn new(capacity: usize) -> (Self, RoundRunner) {
+        let (sender, receiver) = mpsc::channel(capacity);
+        (Self { pending: sender }, RoundRunner { pending: receiver })
     }
 
-    /// Joins the next round.
+    /// Joins the next round and waits for its read index. Fails with `Overloaded` if the queue is
+    /// full.
     pub(crate) async fn join(&self) -> Result<ReadIndex, Refusal> {
         let (sender, receiver) = oneshot::channel();
-        self.waiting.try_send(sender).map_err(|error| match error {
+        self.pending.try_send(sender).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Refusal::Overloaded,
             mpsc::error::TrySendError::Closed(_) => Refusal::Stopped,
         })?;
@@ -42,8 +43,8 @@ impl ReadRounds {
 }
 
 impl RoundRunner {
-    /// Runs until the node stops; `ask` is one round.
-    pub(crate) async fn run<F, Fut>(mut self, mut stop: StopSignal, mut ask: F)
+    /// Calls `fetch_read_index` once per round until the node stops.
+    pub(crate) async fn run<F, Fut>(mut self, mut stop: StopSignal, mut fetch_read_index: F)
     where
         F: FnMut() -> Fut,
         Fut: Future<Output = Result<ReadIndex, Refusal>>,
@@ -52,21 +53,21 @@ impl RoundRunner {
             let first = tokio::select! {
                 biased;
                 () = stop.stopped() => return,
-                first = self.waiting.recv() => first,
+                first = self.pending.recv() => first,
             };
             let Some(first) = first else { return };
             let mut readers = vec![first];
-            while let Ok(reader) = self.waiting.try_recv() {
+            while let Ok(reader) = self.pending.try_recv() {
                 readers.push(reader);
             }
-            let answer = tokio::select! {
+            let result = tokio::select! {
                 biased;
                 () = stop.stopped() => return,
-                answer = ask() => answer,
+                result = fetch_read_index() => result,
             };
             for reader in readers {
-                // Whoever dropped its end doesn't want to know.
-                let _ = reader.send(answer.clone());
+                // The reader may have stopped waiting.
+                let _ = reader.send(result.clone());
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Takes in a snapshot that a leader sends.
+//! Receives a Raft snapshot from the leader in chunks and validates it before openraft installs it.
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
@@ -11,58 +11,58 @@ use crate::raft::wire::check;
 use crate::raft::wire::message::{Refusal, SnapshotBegin, SnapshotChunk};
 use crate::raft::wire::raft::WireVote;
 
-/// At most one transfer at a time, of announced and bounded size: only leaders
-/// send, and a later leader's transfer takes the place of an earlier one's.
+/// Holds at most one transfer, whose size is announced in advance and bounded. A newer leader's
+/// transfer replaces an older leader's.
 pub(crate) struct SnapshotReceiver {
-    limit: u64,
-    check: ValidatorFactory,
+    max_bytes: u64,
+    new_validator: ValidatorFactory,
     current: Option<Transfer>,
-    installed: Option<Installed>,
+    last_installed: Option<InstalledTransfer>,
 }
 
-/// The transfer that was installed last, for a sender that missed the answer.
+/// The most recently installed transfer, remembered in case the sender missed the response.
 #[derive(Debug)]
-struct Installed {
+struct InstalledTransfer {
     from: NodeId,
-    transfer: u64,
+    transfer_id: u64,
     vote: WireVote,
 }
 
-/// A snapshot that arrived whole and as announced.
+/// A complete snapshot that passed validation.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedSnapshot {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
     pub(crate) file: SnapshotFile,
 }
 
+/// A transfer in progress.
 struct Transfer {
     from: NodeId,
     begin: SnapshotBegin,
     chunks: Vec<Bytes>,
     bytes: u64,
-    /// Refuses what this build can't read before openraft depends on it.
-    check: Box<dyn ValidateChunks>,
+    /// Rejects data that this build cannot restore before openraft commits to installing it.
+    validator: Box<dyn ValidateChunks>,
 }
 
-/// Looks at the chunks of one snapshot as they come.
+/// Validates the chunks of one snapshot as they arrive.
 pub(crate) trait ValidateChunks: Send {
-    fn take(&mut self, chunk: &[u8]) -> Result<(), RestoreError>;
-    /// The revision of the state, if nothing of it is missing.
+    fn validate_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError>;
+    /// Checks that the snapshot is complete and returns its revision (last applied log index).
     fn finish(&self) -> Result<Revision, RestoreError>;
 }
 
-/// A new one for each snapshot.
+/// Creates a fresh validator for each snapshot.
 pub(crate) type ValidatorFactory = fn() -> Box<dyn ValidateChunks>;
 
-/// For snapshots of the cluster's state.
-pub(crate) fn check_cluster() -> Box<dyn ValidateChunks> {
+pub(crate) fn cluster_state_validator() -> Box<dyn ValidateChunks> {
     Box::<ChunkValidator>::default()
 }
 
 impl ValidateChunks for ChunkValidator {
-    fn take(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
-        self.take(chunk)
+    fn validate_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.push(chunk)
     }
 
     fn finish(&self) -> Result<Revision, RestoreError> {
@@ -71,8 +71,8 @@ impl ValidateChunks for ChunkValidator {
 }
 
 impl ValidateChunks for ShardChunkValidator {
-    fn take(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
-        self.take(chunk)
+    fn validate_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.push(chunk)
     }
 
     fn finish(&self) -> Result<Revision, RestoreError> {
@@ -81,38 +81,39 @@ impl ValidateChunks for ShardChunkValidator {
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn new(limit: u64, check: ValidatorFactory) -> Self {
+    pub(crate) fn new(max_bytes: u64, new_validator: ValidatorFactory) -> Self {
         Self {
-            limit,
-            check,
+            max_bytes,
+            new_validator,
             current: None,
-            installed: None,
+            last_installed: None,
         }
     }
 
-    /// The answer to a transfer that was installed already.
-    pub(crate) fn installed(&self, from: NodeId, transfer: u64) -> Option<WireVote> {
-        let installed = self.installed.as_ref();
-        let same = installed.filter(|it| it.from == from && it.transfer == transfer);
-        same.map(|installed| installed.vote)
+    /// If this transfer was already installed, returns the vote that was sent in response.
+    pub(crate) fn installed_vote(&self, from: NodeId, transfer_id: u64) -> Option<WireVote> {
+        let installed = self.last_installed.as_ref();
+        let matching = installed
+            .filter(|installed| installed.from == from && installed.transfer_id == transfer_id);
+        matching.map(|installed| installed.vote)
     }
 
-    pub(crate) fn note_installed(&mut self, from: NodeId, transfer: u64, vote: WireVote) {
-        self.installed = Some(Installed {
+    pub(crate) fn record_installed(&mut self, from: NodeId, transfer_id: u64, vote: WireVote) {
+        self.last_installed = Some(InstalledTransfer {
             from,
-            transfer,
+            transfer_id,
             vote,
         });
     }
 
-    /// Opens a transfer, or goes on with it; returns the chunk to send next.
+    /// Starts or resumes a transfer and returns the index of the next chunk to send.
     pub(crate) fn begin(&mut self, from: NodeId, begin: SnapshotBegin) -> Result<u64, Refusal> {
-        check::check_snapshot(from, &begin, self.limit)?;
+        check::check_snapshot(from, &begin, self.max_bytes)?;
         match &mut self.current {
             Some(current) if current.begin.vote.term > begin.vote.term => {
-                return refused("a later leader is sending one");
+                return transfer_error("a transfer from a newer leader is in progress");
             }
-            // The same bytes, from the same leader or its successor.
+            // Resume the same snapshot, whether from the same leader or its successor.
             Some(current) if current.is_same_content(&begin) => {
                 current.from = from;
                 current.begin = begin;
@@ -125,83 +126,106 @@ impl SnapshotReceiver {
             begin,
             chunks: Vec::new(),
             bytes: 0,
-            check: (self.check)(),
+            validator: (self.new_validator)(),
         });
         Ok(0)
     }
 
-    /// Takes one chunk; returns the one to send next.
-    pub(crate) fn chunk(&mut self, from: NodeId, chunk: SnapshotChunk) -> Result<u64, Refusal> {
-        let current = self.transfer(from, chunk.transfer)?;
-        let next = current.chunks.len() as u64;
-        if chunk.index != next {
-            // A repeated call: say again where we are.
-            return Ok(next);
+    /// Stores one chunk and returns the index of the next chunk to send.
+    pub(crate) fn receive_chunk(
+        &mut self,
+        from: NodeId,
+        message: SnapshotChunk,
+    ) -> Result<u64, Refusal> {
+        let current = self.current_transfer(from, message.transfer_id)?;
+        let next_index = current.chunks.len() as u64;
+        if message.index != next_index {
+            // Probably a retry: repeat the expected index.
+            return Ok(next_index);
         }
-        let bytes = current.bytes + chunk.bytes.len() as u64;
-        let is_within = next < current.begin.chunks && bytes <= current.begin.bytes;
-        if !is_within || chunk.bytes.is_empty() {
+        let bytes = current.bytes + message.bytes.len() as u64;
+        let is_within_announced =
+            next_index < current.begin.chunk_count && bytes <= current.begin.total_bytes;
+        if !is_within_announced || message.bytes.is_empty() {
             self.current = None;
-            return refused("more was sent than announced, or nothing");
+            return transfer_error("the chunk is empty or exceeds the announced size");
         }
-        if let Err(error) = current.check.take(&chunk.bytes) {
+        if let Err(error) = current.validator.validate_chunk(&message.bytes) {
             self.current = None;
-            return refused(&error.to_string());
+            return transfer_error(&error.to_string());
         }
         current.bytes = bytes;
-        current.chunks.push(Bytes::from(chunk.bytes));
-        Ok(next + 1)
+        current.chunks.push(Bytes::from(message.bytes));
+        Ok(next_index + 1)
     }
 
-    /// Ends the transfer: the snapshot, if it is what was announced.
-    pub(crate) fn finish(&mut self, from: NodeId, transfer: u64) -> Result<Received, Refusal> {
-        let current = self.transfer(from, transfer)?;
-        if current.chunks.len() as u64 != current.begin.chunks {
-            return refused("chunks are missing");
+    /// Ends the transfer and returns the snapshot if it matches what was announced.
+    pub(crate) fn finish(
+        &mut self,
+        from: NodeId,
+        transfer_id: u64,
+    ) -> Result<ReceivedSnapshot, Refusal> {
+        let current = self.current_transfer(from, transfer_id)?;
+        if current.chunks.len() as u64 != current.begin.chunk_count {
+            return transfer_error("chunks are missing");
         }
-        let checked = current.check.finish();
+        let validation = current.validator.finish();
         let begin = current.begin.clone();
         let chunks = std::mem::take(&mut current.chunks);
         self.current = None;
-        match checked {
-            Err(error) => return refused(&error.to_string()),
-            Ok(held) if begin.meta.last.map(|last| last.index) != Some(held.get()) => {
-                return refused("it holds another revision than announced");
+        match validation {
+            Err(error) => return transfer_error(&error.to_string()),
+            Ok(revision)
+                if begin.meta.last_log_id.map(|last| last.index) != Some(revision.get()) =>
+            {
+                return transfer_error("the snapshot's revision differs from the announced one");
             }
             Ok(_) => {}
         }
-        let file = SnapshotFile::received(chunks, begin.digest);
+        let file = SnapshotFile::with_digest(chunks, begin.digest);
         if !file.verify().unwrap_or(false) {
-            return refused("the digest does not match; send it again");
+            return transfer_error("digest mismatch; send the snapshot again");
         }
-        Ok(Received {
+        Ok(ReceivedSnapshot {
             vote: begin.vote.into(),
             meta: begin.meta.into(),
             file,
         })
     }
 
-    fn transfer(&mut self, from: NodeId, transfer: u64) -> Result<&mut Transfer, Refusal> {
+    fn current_transfer(
+        &mut self,
+        from: NodeId,
+        transfer_id: u64,
+    ) -> Result<&mut Transfer, Refusal> {
         match &mut self.current {
-            Some(current) if current.from == from && current.begin.transfer == transfer => {
+            Some(current) if current.from == from && current.begin.transfer_id == transfer_id => {
                 Ok(current)
             }
-            _ => refused("none is open under that number; begin again"),
+            _ => transfer_error("unknown transfer ID; restart the transfer"),
         }
     }
 }
 
 impl Transfer {
     fn is_same_content(&self, begin: &SnapshotBegin) -> bool {
-        let ours = &self.begin;
-        (ours.transfer, ours.digest, ours.bytes, ours.chunks)
-            == (begin.transfer, begin.digest, begin.bytes, begin.chunks)
-            && ours.meta == begin.meta
+        let current = &self.begin;
+        (
+            current.transfer_id,
+            current.digest,
+            current.total_bytes,
+            current.chunk_count,
+        ) == (
+            begin.transfer_id,
+            begin.digest,
+            begin.total_bytes,
+            begin.chunk_count,
+        ) && current.meta == begin.meta
     }
 }
 
-fn refused<T>(detail: &str) -> Result<T, Refusal> {
-    Err(Refusal::Transfer {
+fn transfer_error<T>(detail: &str) -> Result<T, Refusal> {
+    Err(Refusal::SnapshotTransfer {
         detail: detail.to_owned(),
     })
 }
@@ -216,38 +240,38 @@ mod tests {
     use crate::raft::wire::raft::{WireLogId, WireMembership, WireSnapshotMeta};
 
     const LEADER: NodeId = NodeId::new(7);
-    const LIMIT: u64 = 10_000;
+    const MAX_SNAPSHOT_BYTES: u64 = 10_000;
 
-    /// The chunks of a state at a revision: a head and an end.
-    fn snapshot(revision: u64) -> Vec<Bytes> {
+    /// Encodes an empty state at `revision` as two chunks: a header and an end marker.
+    fn snapshot_chunks(revision: u64) -> Vec<Bytes> {
         let mut state = ClusterState::new(0);
         state.skip(Revision::new(revision));
-        let mut image = state.image();
-        std::iter::from_fn(|| image.next_chunk())
+        let mut encoder = state.snapshot();
+        std::iter::from_fn(|| encoder.next_chunk())
             .map(Bytes::from)
             .collect()
     }
 
-    fn begin(chunks: &[Bytes], term: u64) -> SnapshotBegin {
+    fn begin_message(chunks: &[Bytes], term: u64) -> SnapshotBegin {
         let file = SnapshotFile::from_chunks(chunks.to_vec());
         SnapshotBegin {
-            transfer: 1,
+            transfer_id: 1,
             vote: WireVote {
                 term,
-                node: Some(LEADER.get()),
+                voted_for: Some(LEADER.get()),
                 committed: true,
             },
             meta: WireSnapshotMeta {
-                last: Some(WireLogId { term, index: 9 }),
-                membership_id: None,
+                last_log_id: Some(WireLogId { term, index: 9 }),
+                membership_log_id: None,
                 membership: WireMembership {
                     configs: vec![vec![7]],
                     nodes: vec![7],
                 },
-                id: "s".to_owned(),
+                snapshot_id: "s".to_owned(),
             },
-            chunks: chunks.len() as u64,
-            bytes: file.bytes(),
+            chunk_count: chunks.len() as u64,
+            total_bytes: file.total_bytes(),
             digest: file.digest(),
         }
     }
@@ -255,86 +279,98 @@ mod tests {
     fn chunk(index: u64, bytes: &[u8]) -> SnapshotChunk {
         let bytes = bytes.to_vec();
         SnapshotChunk {
-            transfer: 1,
+            transfer_id: 1,
             index,
             bytes,
         }
     }
 
     #[test]
-    fn arrives_whole_with_repeats_and_a_resumption() {
-        let mut receiver = SnapshotReceiver::new(LIMIT, check_cluster);
-        let chunks = snapshot(9);
-        let announced = begin(&chunks, 3);
+    fn transfer_survives_duplicate_chunk_and_resumes() {
+        let mut receiver = SnapshotReceiver::new(MAX_SNAPSHOT_BYTES, cluster_state_validator);
+        let chunks = snapshot_chunks(9);
+        let announced = begin_message(&chunks, 3);
         assert_eq!(receiver.begin(LEADER, announced.clone()), Ok(0));
-        assert_eq!(receiver.chunk(LEADER, chunk(0, &chunks[0])), Ok(1));
-        assert_eq!(receiver.chunk(LEADER, chunk(0, &chunks[0])), Ok(1));
+        assert_eq!(receiver.receive_chunk(LEADER, chunk(0, &chunks[0])), Ok(1));
+        assert_eq!(receiver.receive_chunk(LEADER, chunk(0, &chunks[0])), Ok(1));
         assert!(receiver.finish(LEADER, 1).is_err());
         assert_eq!(receiver.begin(LEADER, announced.clone()), Ok(1));
-        assert_eq!(receiver.chunk(LEADER, chunk(1, &chunks[1])), Ok(2));
+        assert_eq!(receiver.receive_chunk(LEADER, chunk(1, &chunks[1])), Ok(2));
         let received = receiver.finish(LEADER, 1).unwrap();
-        assert_eq!(received.file.bytes(), announced.bytes);
+        assert_eq!(received.file.total_bytes(), announced.total_bytes);
     }
 
     #[test]
-    fn an_answer_that_was_lost_is_given_again() {
-        let mut receiver = SnapshotReceiver::new(LIMIT, check_cluster);
-        let vote = begin(&snapshot(9), 3).vote;
-        assert_eq!(receiver.installed(LEADER, 1), None);
-        receiver.note_installed(LEADER, 1, vote);
-        assert_eq!(receiver.installed(LEADER, 1), Some(vote));
-        assert_eq!(receiver.installed(LEADER, 2), None);
-        assert_eq!(receiver.installed(NodeId::new(8), 1), None);
+    fn installed_transfer_is_remembered_for_retries() {
+        let mut receiver = SnapshotReceiver::new(MAX_SNAPSHOT_BYTES, cluster_state_validator);
+        let vote = begin_message(&snapshot_chunks(9), 3).vote;
+        assert_eq!(receiver.installed_vote(LEADER, 1), None);
+        receiver.record_installed(LEADER, 1, vote);
+        assert_eq!(receiver.installed_vote(LEADER, 1), Some(vote));
+        assert_eq!(receiver.installed_vote(LEADER, 2), None);
+        assert_eq!(receiver.installed_vote(NodeId::new(8), 1), None);
     }
 
     #[test]
-    fn refuses_what_was_not_announced() {
-        let chunks = snapshot(9);
-        let bytes = begin(&chunks, 3).bytes;
+    fn rejects_oversized_unannounced_or_stale_transfers() {
+        let chunks = snapshot_chunks(9);
+        let bytes = begin_message(&chunks, 3).total_bytes;
         let limit = bytes - 1;
-        let mut receiver = SnapshotReceiver::new(limit, check_cluster);
+        let mut receiver = SnapshotReceiver::new(limit, cluster_state_validator);
         assert_eq!(
-            receiver.begin(LEADER, begin(&chunks, 3)),
+            receiver.begin(LEADER, begin_message(&chunks, 3)),
             Err(Refusal::TooLarge { bytes, limit })
         );
-        let mut receiver = SnapshotReceiver::new(LIMIT, check_cluster);
-        let other = NodeId::new(8);
-        assert!(receiver.begin(other, begin(&chunks, 3)).is_err());
-        assert_eq!(receiver.begin(LEADER, begin(&chunks, 3)), Ok(0));
-        assert!(receiver.chunk(other, chunk(0, &chunks[0])).is_err());
-        let too_many = begin(&chunks[..1], 3);
-        assert_eq!(receiver.begin(LEADER, too_many), Ok(0));
-        assert_eq!(receiver.chunk(LEADER, chunk(0, &chunks[0])), Ok(1));
-        assert!(receiver.chunk(LEADER, chunk(1, &chunks[1])).is_err());
-        assert_eq!(receiver.begin(LEADER, begin(&chunks, 3)), Ok(0));
-        assert!(receiver.begin(LEADER, begin(&chunks, 2)).is_err());
+        let mut receiver = SnapshotReceiver::new(MAX_SNAPSHOT_BYTES, cluster_state_validator);
+        let other_node = NodeId::new(8);
+        assert!(
+            receiver
+                .begin(other_node, begin_message(&chunks, 3))
+                .is_err()
+        );
+        assert_eq!(receiver.begin(LEADER, begin_message(&chunks, 3)), Ok(0));
+        assert!(
+            receiver
+                .receive_chunk(other_node, chunk(0, &chunks[0]))
+                .is_err()
+        );
+        let announces_one_chunk = begin_message(&chunks[..1], 3);
+        assert_eq!(receiver.begin(LEADER, announces_one_chunk), Ok(0));
+        assert_eq!(receiver.receive_chunk(LEADER, chunk(0, &chunks[0])), Ok(1));
+        assert!(
+            receiver
+                .receive_chunk(LEADER, chunk(1, &chunks[1]))
+                .is_err()
+        );
+        assert_eq!(receiver.begin(LEADER, begin_message(&chunks, 3)), Ok(0));
+        assert!(receiver.begin(LEADER, begin_message(&chunks, 2)).is_err());
     }
 
     #[test]
-    fn refuses_what_this_build_cannot_restore() {
-        let whole = snapshot(9);
-        let mut newer = whole.clone();
-        newer[0] = Bytes::from(frame::seal_raw(Format::new(*b"QSNP", 2), b"unknown"));
-        let other_revision = snapshot(8);
-        let twice = vec![whole[0].clone(), whole[0].clone()];
-        let unended = vec![whole[0].clone()];
-        for (chunks, said) in [
-            (newer, "version"),
-            (other_revision, "another revision"),
-            (twice, "does not belong there"),
-            (unended, "ends before its last chunk"),
+    fn rejects_snapshots_that_cannot_be_restored() {
+        let valid = snapshot_chunks(9);
+        let mut newer_version = valid.clone();
+        newer_version[0] = Bytes::from(frame::encode_raw(Format::new(*b"QSNP", 2), b"unknown"));
+        let other_revision = snapshot_chunks(8);
+        let duplicate_header = vec![valid[0].clone(), valid[0].clone()];
+        let truncated = vec![valid[0].clone()];
+        for (chunks, expected_error) in [
+            (newer_version, "version"),
+            (other_revision, "revision differs"),
+            (duplicate_header, "does not belong there"),
+            (truncated, "ends before its last chunk"),
         ] {
             let refusal = receive(&chunks).unwrap_err();
-            assert!(refusal.to_string().contains(said), "{refusal}");
+            assert!(refusal.to_string().contains(expected_error), "{refusal}");
         }
-        assert!(receive(&whole).is_ok());
+        assert!(receive(&valid).is_ok());
     }
 
     fn receive(chunks: &[Bytes]) -> Result<(), Refusal> {
-        let mut receiver = SnapshotReceiver::new(LIMIT, check_cluster);
-        receiver.begin(LEADER, begin(chunks, 3))?;
+        let mut receiver = SnapshotReceiver::new(MAX_SNAPSHOT_BYTES, cluster_state_validator);
+        receiver.begin(LEADER, begin_message(chunks, 3))?;
         for (index, bytes) in chunks.iter().enumerate() {
-            receiver.chunk(LEADER, chunk(index as u64, bytes))?;
+            receiver.receive_chunk(LEADER, chunk(index as u64, bytes))?;
         }
         receiver.finish(LEADER, 1).map(drop)
     }

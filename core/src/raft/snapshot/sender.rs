@@ -1,12 +1,11 @@
-//! Sends a snapshot to one core, chunk by chunk.
+//! Sends a Raft snapshot to one peer, chunk by chunk.
 //!
 //! ```text
 //! Begin (sizes, digest) -> Next 0 -> Chunk 0 -> Next 1 -> ... -> Finish -> Installed
 //! ```
 //!
-//! Each answer names the chunk that the receiver wants next, so a lost answer
-//! or a retried call repeats nothing, and a transfer that broke off goes on
-//! where it ended.
+//! Each response names the chunk that the receiver expects next, so retries are idempotent and an
+//! interrupted transfer resumes where it stopped.
 
 use std::time::Duration;
 
@@ -20,12 +19,12 @@ use crate::raft::wire::message::{PeerRequest, PeerResponse, SnapshotBegin, Snaps
 use crate::raft::wire::raft::{WireSnapshotMeta, WireVote};
 
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Installing includes writing the whole snapshot to the receiver's disk. What
-/// takes longer is asked for again and answered when it is done.
+/// Installing includes writing the whole snapshot to the receiver's disk. If it takes longer, the
+/// retry waits for the same installation.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Calls that fail in a row before the transfer is given up; openraft begins
-/// it anew after its backoff.
-const ATTEMPTS: u32 = 3;
+/// Consecutive link failures after which the transfer is abandoned. openraft restarts it after its
+/// backoff.
+const MAX_ATTEMPTS: u32 = 3;
 
 pub(crate) async fn send(
     peer: &Peer,
@@ -33,46 +32,49 @@ pub(crate) async fn send(
     snapshot: Snapshot<TypeConfig>,
 ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
     let file = &snapshot.snapshot;
-    let transfer = transfer_id(file.digest());
+    let transfer_id = transfer_id_from_digest(file.digest());
     let begin = PeerRequest::SnapshotBegin(SnapshotBegin {
-        transfer,
+        transfer_id,
         vote: WireVote::from(&vote),
         meta: WireSnapshotMeta::from(&snapshot.meta),
-        chunks: file.chunk_count() as u64,
-        bytes: file.bytes(),
+        chunk_count: file.chunk_count() as u64,
+        total_bytes: file.total_bytes(),
         digest: file.digest(),
     });
-    let mut answer = call(peer, &begin, CHUNK_TIMEOUT).await?;
-    let mut least = 0;
+    let mut response = call_with_retries(peer, &begin, CHUNK_TIMEOUT).await?;
+    let mut min_index = 0;
     loop {
-        let next = match answer {
-            // Whoever asks for a chunk again would be sent it for ever.
-            PeerResponse::SnapshotNext { index } if index >= least => index,
+        let next_index = match response {
+            // The index must advance, or a faulty peer could request the same chunk forever.
+            PeerResponse::SnapshotNext { index } if index >= min_index => index,
             PeerResponse::SnapshotInstalled { vote } => {
                 return Ok(SnapshotResponse::new(vote.into()));
             }
-            _ => return Err(peer.unexpected().into()),
+            _ => return Err(peer.unexpected_response().into()),
         };
-        least = next.saturating_add(1);
-        let request = if next == file.chunk_count() as u64 {
-            PeerRequest::SnapshotFinish { transfer }
+        min_index = next_index.saturating_add(1);
+        let request = if next_index == file.chunk_count() as u64 {
+            PeerRequest::SnapshotFinish { transfer_id }
         } else {
-            let at = usize::try_from(next).unwrap_or(usize::MAX);
+            let chunk_index = usize::try_from(next_index).unwrap_or(usize::MAX);
             PeerRequest::SnapshotChunk(SnapshotChunk {
-                transfer,
-                index: next,
-                bytes: file.chunk(at).map_err(|error| unreadable(&error))?.to_vec(),
+                transfer_id,
+                index: next_index,
+                bytes: file
+                    .chunk(chunk_index)
+                    .map_err(|error| chunk_read_error(&error))?
+                    .to_vec(),
             })
         };
         let timeout = match request {
             PeerRequest::SnapshotFinish { .. } => INSTALL_TIMEOUT,
             _ => CHUNK_TIMEOUT,
         };
-        answer = call(peer, &request, timeout).await?;
+        response = call_with_retries(peer, &request, timeout).await?;
     }
 }
 
-async fn call(
+async fn call_with_retries(
     peer: &Peer,
     request: &PeerRequest,
     timeout: Duration,
@@ -81,21 +83,24 @@ async fn call(
     let mut attempt = 1;
     loop {
         match peer.call_encoded(encoded.clone(), timeout).await {
-            Err(PeerError::Link(_)) if attempt < ATTEMPTS => attempt += 1,
-            answer => return answer,
+            Err(PeerError::Link(_)) if attempt < MAX_ATTEMPTS => attempt += 1,
+            result => return result,
         }
     }
 }
 
-/// The same snapshot is the same transfer, whoever sends it.
-fn transfer_id(digest: u128) -> u64 {
+/// Derives the ID from the content, so that a new leader can resume a transfer of the same
+/// snapshot.
+fn transfer_id_from_digest(digest: u128) -> u64 {
     let [low, high] = [digest, digest >> 64].map(|half| half & u128::from(u64::MAX));
     u64::try_from(low ^ high).unwrap_or_default()
 }
 
-/// Not a storage error to openraft, which would stop the leader: a snapshot
-/// that a newer one replaced is gone, and the next attempt sends that one. A
-/// disk that fails is reported by the store itself.
-fn unreadable(error: &quorate_raft_store::StoreError) -> StreamingError<TypeConfig, Fatal<u64>> {
+/// Reports a failed chunk read as `Unreachable`, because a storage error would stop the leader. The
+/// snapshot may just have been replaced, in which case the next attempt sends the new one. The
+/// store reports real disk failures itself.
+fn chunk_read_error(
+    error: &quorate_raft_store::StoreError,
+) -> StreamingError<TypeConfig, Fatal<u64>> {
     openraft::error::Unreachable::new(error).into()
 }

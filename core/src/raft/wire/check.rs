@@ -1,5 +1,5 @@
-//! What must hold of a peer's message before openraft sees it. openraft takes
-//! these for granted and would panic, or worse, store what no node can apply.
+//! Validates a peer's messages before openraft sees them. openraft assumes these invariants; if one
+//! were violated it would panic or, worse, store an entry that no node can apply.
 
 use quorate_model::ids::NodeId;
 use quorate_model::limits::MAX_ENTRY_BYTES;
@@ -8,61 +8,62 @@ use quorate_model::protocol::wire;
 use super::message::{Append, PeerResponse, Refusal, SnapshotBegin};
 use super::raft::{WireBody, WireEntry, WireLogId, WireMembership, WireVote};
 
-/// More nodes than any core tier has.
-const MAX_NODES: usize = 1_024;
+/// Far more nodes than any real Raft group has.
+const MAX_MEMBERSHIP_NODES: usize = 1_024;
+/// With `MAX_SHORT_CHUNKS`, bounds the number of chunks for a snapshot of a given size.
 const MIN_CHUNK_BYTES: u64 = 1_024;
 const MAX_SHORT_CHUNKS: u64 = 64;
-/// Terms and indices are counted up from zero; nobody gets here by counting,
-/// and a number close to the type's end would overflow at the next step.
-const MAX_NUMBER: u64 = u64::MAX >> 1;
+/// Terms and indices count up from zero and never legitimately get this high. A value near
+/// `u64::MAX` would overflow when openraft increments it.
+const MAX_TERM_OR_INDEX: u64 = u64::MAX >> 1;
 
 pub(crate) fn check_append(from: NodeId, append: &Append) -> Result<(), Refusal> {
     check_leader(from, append.vote)?;
-    let mut previous = append.previous;
+    let mut previous = append.prev_log_id;
     if let Some(previous) = previous {
-        check_numbers(previous.term, previous.index)?;
+        check_term_and_index(previous.term, previous.index)?;
     }
     for entry in &append.entries {
-        check_follows(previous, entry.id)?;
+        check_consecutive(previous, entry.id)?;
         if entry.id.term > append.vote.term {
-            return malformed("an entry is of a later term than its leader");
+            return malformed("an entry's term is higher than the leader's");
         }
         check_body(entry)?;
         previous = Some(entry.id);
     }
-    match append.committed {
-        Some(committed) => check_committed(committed, previous, append.vote),
+    match append.leader_commit {
+        Some(committed) => check_leader_commit(committed, previous, append.vote),
         None => Ok(()),
     }
 }
 
-/// openraft commits the lesser of what is committed and what it was sent, and
-/// compares terms first: the indices must be in the same order.
-fn check_committed(
+/// openraft commits the lower of the leader's commit ID and the last log ID sent, comparing terms
+/// first. Their indices must therefore be ordered the same way as their terms.
+fn check_leader_commit(
     committed: WireLogId,
     last: Option<WireLogId>,
     vote: WireVote,
 ) -> Result<(), Refusal> {
-    check_numbers(committed.term, committed.index)?;
+    check_term_and_index(committed.term, committed.index)?;
     if committed.term > vote.term {
-        return malformed("the committed entry is of a later term than the leader");
+        return malformed("the committed entry's term is higher than the leader's");
     }
-    let is_in_order = last.is_none_or(|last| {
+    let is_consistent = last.is_none_or(|last| {
         let by_index = committed.index.cmp(&last.index);
         let by_term = committed.term.cmp(&last.term);
         by_term == by_index || (by_term.is_eq() && by_index.is_ne())
     });
-    if is_in_order {
+    if is_consistent {
         Ok(())
     } else {
-        malformed("the committed entry contradicts the last one")
+        malformed("the committed log ID is inconsistent with the last log ID")
     }
 }
 
 pub(crate) fn check_candidate(from: NodeId, vote: WireVote) -> Result<(), Refusal> {
-    check_numbers(vote.term, 0)?;
-    if vote.committed || vote.node != Some(from.get()) {
-        return malformed("a vote is asked for by the candidate itself, before it leads");
+    check_term_and_index(vote.term, 0)?;
+    if vote.committed || vote.voted_for != Some(from.get()) {
+        return malformed("a vote request must carry the sender's own uncommitted vote");
     }
     Ok(())
 }
@@ -70,72 +71,79 @@ pub(crate) fn check_candidate(from: NodeId, vote: WireVote) -> Result<(), Refusa
 pub(crate) fn check_snapshot(
     from: NodeId,
     begin: &SnapshotBegin,
-    limit: u64,
+    max_bytes: u64,
 ) -> Result<(), Refusal> {
     check_leader(from, begin.vote)?;
     check_membership(&begin.meta.membership)?;
-    if begin.meta.last.is_none() {
-        return malformed("a snapshot of nothing");
+    if begin.meta.last_log_id.is_none() {
+        return malformed("the snapshot has no last log ID");
     }
-    if begin.bytes > limit {
-        let bytes = begin.bytes;
-        return Err(Refusal::TooLarge { bytes, limit });
+    if begin.total_bytes > max_bytes {
+        let bytes = begin.total_bytes;
+        return Err(Refusal::TooLarge {
+            bytes,
+            limit: max_bytes,
+        });
     }
-    // Each chunk costs memory beyond its bytes. Every table ends in a short
-    // one; all others are far larger than this.
-    if begin.chunks > MAX_SHORT_CHUNKS + begin.bytes / MIN_CHUNK_BYTES {
-        return malformed("too many chunks for so few bytes");
+    // Each chunk costs memory beyond its payload. Only the last chunk of each state table may be
+    // short; all others are far larger than `MIN_CHUNK_BYTES`.
+    if begin.chunk_count > MAX_SHORT_CHUNKS + begin.total_bytes / MIN_CHUNK_BYTES {
+        return malformed("too many chunks for the snapshot's size");
     }
-    let (last, membership) = (begin.meta.last, begin.meta.membership_id);
+    let (last, membership) = (begin.meta.last_log_id, begin.meta.membership_log_id);
     for id in last.into_iter().chain(membership) {
-        check_numbers(id.term, id.index)?;
+        check_term_and_index(id.term, id.index)?;
         if id.term > begin.vote.term {
-            return malformed("the snapshot is of a later term than its leader");
+            return malformed("the snapshot's term is higher than the leader's");
         }
     }
     if membership.map(|id| id.index) > last.map(|id| id.index) {
-        return malformed("the snapshot's membership is later than its last entry");
+        return malformed("the snapshot's membership is newer than its last entry");
     }
     Ok(())
 }
 
-/// What an answer tells of votes and entries enters openraft as well.
-pub(crate) fn check_answer(answer: &PeerResponse) -> Result<(), Refusal> {
-    match answer {
+/// Votes and log IDs in responses reach openraft too, so they get the same range check.
+pub(crate) fn check_response(response: &PeerResponse) -> Result<(), Refusal> {
+    match response {
         PeerResponse::HigherVote(vote) | PeerResponse::SnapshotInstalled { vote } => {
-            check_numbers(vote.term, 0)
+            check_term_and_index(vote.term, 0)
         }
-        PeerResponse::Voted { vote, last, .. } => {
-            check_numbers(vote.term, 0)?;
-            last.map_or(Ok(()), |last| check_numbers(last.term, last.index))
+        PeerResponse::Voted {
+            vote,
+            last_log_id: last,
+            ..
+        } => {
+            check_term_and_index(vote.term, 0)?;
+            last.map_or(Ok(()), |last| check_term_and_index(last.term, last.index))
         }
-        PeerResponse::ReadIndex { applied } => check_numbers(0, *applied),
+        PeerResponse::ReadIndex { read_index } => check_term_and_index(0, *read_index),
         PeerResponse::Appended
         | PeerResponse::Conflict
         | PeerResponse::SnapshotNext { .. }
         | PeerResponse::Proposed { .. }
-        | PeerResponse::TakingOver
+        | PeerResponse::LeadershipTransferStarted
         | PeerResponse::Refused(_) => Ok(()),
     }
 }
 
-/// Only a leader appends and sends snapshots, and only in its own name.
+/// Appends and snapshots must carry the sender's own committed vote.
 fn check_leader(from: NodeId, vote: WireVote) -> Result<(), Refusal> {
-    check_numbers(vote.term, 0)?;
-    if !vote.committed || vote.node != Some(from.get()) {
-        return malformed("the sender does not claim to lead");
+    check_term_and_index(vote.term, 0)?;
+    if !vote.committed || vote.voted_for != Some(from.get()) {
+        return malformed("the vote does not name the sender as leader");
     }
     Ok(())
 }
 
-fn check_follows(previous: Option<WireLogId>, id: WireLogId) -> Result<(), Refusal> {
-    check_numbers(id.term, id.index)?;
+fn check_consecutive(previous: Option<WireLogId>, id: WireLogId) -> Result<(), Refusal> {
+    check_term_and_index(id.term, id.index)?;
     let expected = match previous {
         None => Some(0),
         Some(previous) => previous.index.checked_add(1),
     };
     if expected != Some(id.index) || previous.is_some_and(|previous| previous.term > id.term) {
-        return malformed("the entries do not follow each other");
+        return malformed("the entries are not consecutive");
     }
     Ok(())
 }
@@ -156,16 +164,18 @@ fn check_membership(membership: &WireMembership) -> Result<(), Refusal> {
     let sizes = || membership.configs.iter().map(Vec::len);
     if !(1..=2).contains(&membership.configs.len())
         || sizes().any(|size| size == 0)
-        || sizes().sum::<usize>() + membership.nodes.len() > MAX_NODES
+        || sizes().sum::<usize>() + membership.nodes.len() > MAX_MEMBERSHIP_NODES
     {
-        return malformed("a membership has one or two sets of voters, none empty");
+        return malformed(
+            "a membership needs one or two non-empty voter sets within the size limit",
+        );
     }
     Ok(())
 }
 
-fn check_numbers(term: u64, index: u64) -> Result<(), Refusal> {
-    if term > MAX_NUMBER || index > MAX_NUMBER {
-        return malformed("a term or an index is beyond all counting");
+fn check_term_and_index(term: u64, index: u64) -> Result<(), Refusal> {
+    if term > MAX_TERM_OR_INDEX || index > MAX_TERM_OR_INDEX {
+        return malformed("a term or index is out of range");
     }
     Ok(())
 }
@@ -197,10 +207,10 @@ mod tests {
         Append {
             vote: WireVote {
                 term: 5,
-                node: Some(LEADER.get()),
+                voted_for: Some(LEADER.get()),
                 committed: true,
             },
-            previous: previous.map(id),
+            prev_log_id: previous.map(id),
             entries: entries
                 .iter()
                 .map(|(term, index, body)| WireEntry {
@@ -208,28 +218,28 @@ mod tests {
                     body: body.clone(),
                 })
                 .collect(),
-            committed: None,
+            leader_commit: None,
         }
     }
 
     #[test]
-    fn what_follows_is_accepted() {
-        let good = append(None, &[(4, 0, WireBody::Blank), (5, 1, batch())]);
-        check_append(LEADER, &good).unwrap();
-        let good = append(Some((5, 8)), &[(5, 9, batch())]);
-        check_append(LEADER, &good).unwrap();
+    fn consecutive_entries_are_accepted() {
+        let valid = append(None, &[(4, 0, WireBody::Blank), (5, 1, batch())]);
+        check_append(LEADER, &valid).unwrap();
+        let valid = append(Some((5, 8)), &[(5, 9, batch())]);
+        check_append(LEADER, &valid).unwrap();
         check_append(LEADER, &append(Some((5, 8)), &[])).unwrap();
     }
 
     #[test]
-    fn what_openraft_would_choke_on_is_refused() {
+    fn invalid_appends_and_votes_are_rejected() {
         let membership = |configs: &[&[u64]]| {
             WireBody::Membership(WireMembership {
                 configs: configs.iter().map(|voters| voters.to_vec()).collect(),
                 nodes: vec![1],
             })
         };
-        let bad = [
+        let invalid = [
             append(None, &[(5, 1, WireBody::Blank)]),
             append(Some((5, 8)), &[(5, 8, WireBody::Blank)]),
             append(
@@ -251,30 +261,30 @@ mod tests {
             append(Some((5, 8)), &[(5, 9, membership(&[&[1], &[]]))]),
             append(Some((5, 8)), &[(5, 9, membership(&[&[1], &[1], &[1]]))]),
         ];
-        for append in bad {
+        for append in invalid {
             check_append(LEADER, &append).unwrap_err();
         }
-        let good = append(Some((5, 8)), &[]);
-        check_append(NodeId::new(4), &good).unwrap_err();
+        let valid = append(Some((5, 8)), &[]);
+        check_append(NodeId::new(4), &valid).unwrap_err();
         let vote = WireVote {
             committed: false,
-            ..good.vote
+            ..valid.vote
         };
         check_append(
             LEADER,
             &Append {
                 vote,
-                ..good.clone()
+                ..valid.clone()
             },
         )
         .unwrap_err();
         check_candidate(LEADER, vote).unwrap();
-        check_candidate(LEADER, good.vote).unwrap_err();
+        check_candidate(LEADER, valid.vote).unwrap_err();
         check_candidate(NodeId::new(4), vote).unwrap_err();
     }
 
     #[test]
-    fn what_is_committed_fits_to_what_was_sent() {
+    fn leader_commit_must_be_consistent_with_entries() {
         let entries = [(4, 9, WireBody::Blank)];
         for (term, index, is_accepted) in [
             (3, 8, true),
@@ -286,28 +296,28 @@ mod tests {
             (3, 10, false),
             (5, 8, false),
             (6, 12, false),
-            (4, MAX_NUMBER + 1, false),
+            (4, MAX_TERM_OR_INDEX + 1, false),
         ] {
             let mut message = append(Some((3, 8)), &entries);
-            message.committed = Some(WireLogId { term, index });
-            let checked = check_append(LEADER, &message);
-            assert_eq!(checked.is_ok(), is_accepted, "{term}-{index}: {checked:?}");
+            message.leader_commit = Some(WireLogId { term, index });
+            let result = check_append(LEADER, &message);
+            assert_eq!(result.is_ok(), is_accepted, "{term}-{index}: {result:?}");
         }
     }
 
-    /// openraft counts on from the numbers that it is told.
+    /// openraft increments the terms and indices that it receives, which must not overflow.
     #[test]
-    fn numbers_beyond_all_counting_are_refused() {
-        let beyond = MAX_NUMBER + 1;
+    fn requests_with_huge_term_or_index_are_rejected() {
+        let too_large = MAX_TERM_OR_INDEX + 1;
         let mut message = append(Some((5, 8)), &[]);
-        message.vote.term = MAX_NUMBER;
+        message.vote.term = MAX_TERM_OR_INDEX;
         check_append(LEADER, &message).unwrap();
-        message.vote.term = beyond;
+        message.vote.term = too_large;
         check_append(LEADER, &message).unwrap_err();
-        check_append(LEADER, &append(Some((5, beyond)), &[])).unwrap_err();
+        check_append(LEADER, &append(Some((5, too_large)), &[])).unwrap_err();
         check_append(
             LEADER,
-            &append(Some((5, MAX_NUMBER)), &[(5, beyond, batch())]),
+            &append(Some((5, MAX_TERM_OR_INDEX)), &[(5, too_large, batch())]),
         )
         .unwrap_err();
         let vote = WireVote {
@@ -315,54 +325,54 @@ mod tests {
             ..message.vote
         };
         check_candidate(LEADER, vote).unwrap_err();
-        let damages: [fn(&mut SnapshotBegin); 3] = [
-            |begin| begin.vote.term = MAX_NUMBER + 1,
+        let corruptions: [fn(&mut SnapshotBegin); 3] = [
+            |begin| begin.vote.term = MAX_TERM_OR_INDEX + 1,
             |begin| {
-                begin.meta.last = Some(WireLogId {
+                begin.meta.last_log_id = Some(WireLogId {
                     term: 5,
-                    index: MAX_NUMBER + 1,
+                    index: MAX_TERM_OR_INDEX + 1,
                 });
             },
             |begin| {
-                begin.meta.membership_id = Some(WireLogId {
-                    term: MAX_NUMBER + 1,
+                begin.meta.membership_log_id = Some(WireLogId {
+                    term: MAX_TERM_OR_INDEX + 1,
                     index: 1,
                 });
             },
         ];
-        for damage in damages {
-            let mut begin = begin();
-            damage(&mut begin);
+        for corrupt in corruptions {
+            let mut begin = valid_snapshot_begin();
+            corrupt(&mut begin);
             check_snapshot(LEADER, &begin, 1 << 20).unwrap_err();
         }
     }
 
-    fn begin() -> SnapshotBegin {
+    fn valid_snapshot_begin() -> SnapshotBegin {
         SnapshotBegin {
-            transfer: 1,
+            transfer_id: 1,
             vote: append(None, &[]).vote,
             meta: super::super::raft::WireSnapshotMeta {
-                last: Some(WireLogId { term: 5, index: 9 }),
-                membership_id: Some(WireLogId { term: 1, index: 0 }),
+                last_log_id: Some(WireLogId { term: 5, index: 9 }),
+                membership_log_id: Some(WireLogId { term: 1, index: 0 }),
                 membership: WireMembership {
                     configs: vec![vec![1, 3]],
                     nodes: vec![1, 3],
                 },
-                id: String::from("s"),
+                snapshot_id: String::from("s"),
             },
-            chunks: 64,
-            bytes: 1,
+            chunk_count: 64,
+            total_bytes: 1,
             digest: 0,
         }
     }
 
     #[test]
-    fn answers_beyond_all_counting_are_refused() {
+    fn responses_with_huge_term_or_index_are_rejected() {
         let vote = |term| WireVote {
             term,
             ..append(None, &[]).vote
         };
-        let answers = |number| {
+        let responses = |number| {
             let last = Some(WireLogId {
                 term: 1,
                 index: number,
@@ -370,45 +380,45 @@ mod tests {
             [
                 PeerResponse::HigherVote(vote(number)),
                 PeerResponse::SnapshotInstalled { vote: vote(number) },
-                PeerResponse::ReadIndex { applied: number },
+                PeerResponse::ReadIndex { read_index: number },
                 PeerResponse::Voted {
                     vote: vote(number),
                     granted: false,
-                    last: None,
+                    last_log_id: None,
                 },
                 PeerResponse::Voted {
                     vote: vote(1),
                     granted: false,
-                    last,
+                    last_log_id: last,
                 },
             ]
         };
-        for answer in answers(MAX_NUMBER) {
-            check_answer(&answer).unwrap();
+        for response in responses(MAX_TERM_OR_INDEX) {
+            check_response(&response).unwrap();
         }
-        for answer in answers(MAX_NUMBER + 1) {
-            check_answer(&answer).unwrap_err();
+        for response in responses(MAX_TERM_OR_INDEX + 1) {
+            check_response(&response).unwrap_err();
         }
     }
 
     #[test]
-    fn a_snapshot_that_would_cost_more_than_its_bytes_is_refused() {
-        check_snapshot(LEADER, &begin(), 1 << 20).unwrap();
-        let damages: [fn(&mut SnapshotBegin); 8] = [
-            |begin| begin.chunks = 65,
-            |begin| begin.chunks = u64::MAX,
-            |begin| begin.bytes = (1 << 20) + 1,
-            |begin| begin.meta.last = None,
-            |begin| begin.meta.last = Some(WireLogId { term: 6, index: 9 }),
-            |begin| begin.meta.membership_id = Some(WireLogId { term: 5, index: 10 }),
+    fn invalid_snapshot_begin_is_rejected() {
+        check_snapshot(LEADER, &valid_snapshot_begin(), 1 << 20).unwrap();
+        let corruptions: [fn(&mut SnapshotBegin); 8] = [
+            |begin| begin.chunk_count = 65,
+            |begin| begin.chunk_count = u64::MAX,
+            |begin| begin.total_bytes = (1 << 20) + 1,
+            |begin| begin.meta.last_log_id = None,
+            |begin| begin.meta.last_log_id = Some(WireLogId { term: 6, index: 9 }),
+            |begin| begin.meta.membership_log_id = Some(WireLogId { term: 5, index: 10 }),
             |begin| begin.meta.membership.configs = vec![],
             |begin| begin.meta.membership.nodes = (0..2_000).collect(),
         ];
-        for damage in damages {
-            let mut begin = begin();
-            damage(&mut begin);
+        for corrupt in corruptions {
+            let mut begin = valid_snapshot_begin();
+            corrupt(&mut begin);
             check_snapshot(LEADER, &begin, 1 << 20).unwrap_err();
         }
-        check_snapshot(NodeId::new(4), &begin(), 1 << 20).unwrap_err();
+        check_snapshot(NodeId::new(4), &valid_snapshot_begin(), 1 << 20).unwrap_err();
     }
 }

@@ -1,5 +1,5 @@
-//! The wire format is frozen: these bytes decode for as long as version 1 is
-//! supported, and today's encoder still writes them.
+//! Freezes the Raft RPC wire format: the files in `tests/golden` must decode for as long as version
+//! 1 is supported, and the encoder must still produce them byte for byte.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::PathBuf;
@@ -7,17 +7,17 @@ use std::path::PathBuf;
 use super::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin, SnapshotChunk};
 use super::raft::{WireBody, WireEntry, WireLogId, WireMembership, WireSnapshotMeta, WireVote};
 
-const LIMIT: usize = 1024 * 1024;
+const MAX_MESSAGE_BYTES: usize = 1024 * 1024;
 
 fn vote(committed: bool) -> WireVote {
     WireVote {
         term: 7,
-        node: Some(0x1122_3344_5566_7788),
+        voted_for: Some(0x1122_3344_5566_7788),
         committed,
     }
 }
 
-fn id(index: u64) -> WireLogId {
+fn log_id(index: u64) -> WireLogId {
     WireLogId { term: 6, index }
 }
 
@@ -30,37 +30,37 @@ fn membership() -> WireMembership {
 
 fn append() -> PeerRequest {
     let entry = |index, body| WireEntry {
-        id: id(index),
+        id: log_id(index),
         body,
     };
     PeerRequest::Append(Append {
         vote: vote(true),
-        previous: Some(id(41)),
+        prev_log_id: Some(log_id(41)),
         entries: vec![
             entry(42, WireBody::Blank),
             entry(43, WireBody::Batch(vec![0xca, 0xfe])),
             entry(44, WireBody::Membership(membership())),
         ],
-        committed: Some(id(40)),
+        leader_commit: Some(log_id(40)),
     })
 }
 
 fn requests() -> Vec<(&'static str, PeerRequest)> {
     let begin = SnapshotBegin {
-        transfer: 9,
+        transfer_id: 9,
         vote: vote(true),
         meta: WireSnapshotMeta {
-            last: Some(id(40)),
-            membership_id: Some(id(12)),
+            last_log_id: Some(log_id(40)),
+            membership_log_id: Some(log_id(12)),
             membership: membership(),
-            id: "snapshot-40".to_owned(),
+            snapshot_id: "snapshot-40".to_owned(),
         },
-        chunks: 3,
-        bytes: 700_000,
+        chunk_count: 3,
+        total_bytes: 700_000,
         digest: u128::MAX / 3,
     };
     let chunk = SnapshotChunk {
-        transfer: 9,
+        transfer_id: 9,
         index: 1,
         bytes: vec![1, 2, 3],
     };
@@ -70,14 +70,14 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
             "vote",
             PeerRequest::Vote {
                 vote: vote(false),
-                last: Some(id(44)),
+                last_log_id: Some(log_id(44)),
             },
         ),
         ("snapshot_begin", PeerRequest::SnapshotBegin(begin)),
         ("snapshot_chunk", PeerRequest::SnapshotChunk(chunk)),
         (
             "snapshot_finish",
-            PeerRequest::SnapshotFinish { transfer: 9 },
+            PeerRequest::SnapshotFinish { transfer_id: 9 },
         ),
         (
             "propose",
@@ -86,7 +86,7 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
             },
         ),
         ("read_index", PeerRequest::ReadIndex),
-        ("take_over", PeerRequest::TakeOver),
+        ("take_over", PeerRequest::TransferLeadership),
     ]
 }
 
@@ -102,7 +102,7 @@ fn responses() -> Vec<(&'static str, PeerResponse)> {
             PeerResponse::Voted {
                 vote: vote(false),
                 granted: true,
-                last: None,
+                last_log_id: None,
             },
         ),
         ("snapshot_next", PeerResponse::SnapshotNext { index: 2 }),
@@ -116,8 +116,8 @@ fn responses() -> Vec<(&'static str, PeerResponse)> {
                 outcome: vec![7, 8],
             },
         ),
-        ("read_index_is", PeerResponse::ReadIndex { applied: 45 }),
-        ("taking_over", PeerResponse::TakingOver),
+        ("read_index_is", PeerResponse::ReadIndex { read_index: 45 }),
+        ("taking_over", PeerResponse::LeadershipTransferStarted),
         (
             "malformed",
             refused(Refusal::Malformed {
@@ -137,16 +137,15 @@ fn responses() -> Vec<(&'static str, PeerResponse)> {
         ),
         ("no_quorum", refused(Refusal::NoQuorum)),
         ("overloaded", refused(Refusal::Overloaded)),
-        ("transfer", refused(Refusal::Transfer { detail })),
+        ("transfer", refused(Refusal::SnapshotTransfer { detail })),
         ("stopped", refused(Refusal::Stopped)),
     ]
 }
 
-/// The golden bytes; written when they are missing, which a clean checkout
-/// never lets happen.
-fn golden(kind: &str, name: &str, encoded: &[u8]) -> Vec<u8> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    let path = folder.join(format!("{kind}_{name}.v1.bin"));
+/// Reads a golden file. If `QUORATE_WRITE_GOLDEN` is set, overwrites it with `encoded` first.
+fn read_golden(kind: &str, name: &str, encoded: &[u8]) -> Vec<u8> {
+    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let path = dir.join(format!("{kind}_{name}.v1.bin"));
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(&path, encoded).unwrap();
     }
@@ -154,12 +153,12 @@ fn golden(kind: &str, name: &str, encoded: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn requests_are_as_frozen() {
+fn requests_match_golden_files() {
     for (name, request) in requests() {
         let encoded = request.encode();
-        let golden = golden("request", name, &encoded);
+        let golden = read_golden("request", name, &encoded);
         assert_eq!(
-            PeerRequest::decode(&golden, LIMIT).unwrap(),
+            PeerRequest::decode(&golden, MAX_MESSAGE_BYTES).unwrap(),
             request,
             "{name}"
         );
@@ -168,12 +167,12 @@ fn requests_are_as_frozen() {
 }
 
 #[test]
-fn responses_are_as_frozen() {
+fn responses_match_golden_files() {
     for (name, response) in responses() {
         let encoded = response.encode();
-        let golden = golden("response", name, &encoded);
+        let golden = read_golden("response", name, &encoded);
         assert_eq!(
-            PeerResponse::decode(&golden, LIMIT).unwrap(),
+            PeerResponse::decode(&golden, MAX_MESSAGE_BYTES).unwrap(),
             response,
             "{name}"
         );
@@ -182,13 +181,13 @@ fn responses_are_as_frozen() {
 }
 
 #[test]
-fn sizes_and_versions_are_checked_first() {
+fn oversized_or_newer_messages_are_rejected() {
     let encoded = append().encode();
     let limit = encoded.len() - 1;
-    let refused = PeerRequest::decode(&encoded, limit).unwrap_err();
-    assert!(matches!(refused, Refusal::TooLarge { .. }));
-    let newer = quorate_model::protocol::frame::Format::new(*b"QPRQ", 2);
-    let newer = quorate_model::protocol::frame::seal_raw(newer, &[]);
-    let refused = PeerRequest::decode(&newer, LIMIT).unwrap_err();
-    assert!(refused.to_string().contains("version 2"), "{refused}");
+    let refusal = PeerRequest::decode(&encoded, limit).unwrap_err();
+    assert!(matches!(refusal, Refusal::TooLarge { .. }));
+    let newer_format = quorate_model::protocol::frame::Format::new(*b"QPRQ", 2);
+    let newer_frame = quorate_model::protocol::frame::encode_raw(newer_format, &[]);
+    let refusal = PeerRequest::decode(&newer_frame, MAX_MESSAGE_BYTES).unwrap_err();
+    assert!(refusal.to_string().contains("version 2"), "{refusal}");
 }

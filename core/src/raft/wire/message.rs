@@ -1,4 +1,5 @@
-//! Requests and answers between cores, and how they are sealed.
+//! The requests and responses exchanged between Raft members, encoded as versioned, checksummed
+//! frames. Variant and field order is part of the wire format.
 
 use bytes::Bytes;
 use quorate_model::protocol::frame;
@@ -7,77 +8,79 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::raft::{WireEntry, WireLogId, WireSnapshotMeta, WireVote};
 
-const REQUEST: Format = Format::new(*b"QPRQ", 1);
-const RESPONSE: Format = Format::new(*b"QPRS", 1);
+const REQUEST_FORMAT: Format = Format::new(*b"QPRQ", 1);
+const RESPONSE_FORMAT: Format = Format::new(*b"QPRS", 1);
 
-/// What one core asks of another.
+/// A request from one Raft member to another.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum PeerRequest {
     Append(Append),
     Vote {
         vote: WireVote,
-        last: Option<WireLogId>,
+        last_log_id: Option<WireLogId>,
     },
     SnapshotBegin(SnapshotBegin),
     SnapshotChunk(SnapshotChunk),
-    /// All chunks were sent: check the digest and install.
+    /// All chunks have been sent: verify the digest and install the snapshot.
     SnapshotFinish {
-        transfer: u64,
+        transfer_id: u64,
     },
     /// An encoded [`quorate_model::state::command::Request`], for the leader.
     Propose {
         request: Vec<u8>,
     },
-    /// How far must a state be to serve a read that begins now?
+    /// Asks the leader for a read index for a linearizable read.
     ReadIndex,
-    /// From the leader: stand for election, and take its place.
-    TakeOver,
+    /// Sent by the leader: asks the receiver to start an election and replace it.
+    TransferLeadership,
 }
 
+/// Raft's AppendEntries request.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Append {
     pub vote: WireVote,
-    pub previous: Option<WireLogId>,
+    pub prev_log_id: Option<WireLogId>,
     pub entries: Vec<WireEntry>,
-    pub committed: Option<WireLogId>,
+    pub leader_commit: Option<WireLogId>,
 }
 
-/// Announces a snapshot, so that the receiver can refuse it before it costs
-/// anything.
+/// Announces a snapshot, so that the receiver can reject it before any data is sent.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SnapshotBegin {
-    /// The same for the same snapshot, whoever sends it, and for no other.
-    pub transfer: u64,
+    /// Derived from the snapshot's digest, so it is the same for every sender.
+    pub transfer_id: u64,
     pub vote: WireVote,
     pub meta: WireSnapshotMeta,
-    pub chunks: u64,
-    pub bytes: u64,
+    pub chunk_count: u64,
+    pub total_bytes: u64,
     pub digest: u128,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SnapshotChunk {
-    pub transfer: u64,
+    pub transfer_id: u64,
     pub index: u64,
     pub bytes: Vec<u8>,
 }
 
+/// The response to a `PeerRequest`.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum PeerResponse {
     Appended,
-    /// The log does not hold the entry before the appended ones.
+    /// The follower's log does not contain `prev_log_id`.
     Conflict,
-    /// This node follows a greater vote.
+    /// The responder has seen a higher vote than the sender's.
     HigherVote(WireVote),
     Voted {
         vote: WireVote,
         granted: bool,
-        last: Option<WireLogId>,
+        last_log_id: Option<WireLogId>,
     },
-    /// Go on with that chunk.
+    /// The index of the snapshot chunk to send next.
     SnapshotNext {
         index: u64,
     },
+    /// The responder's vote. If it is higher than the sender's, the snapshot was not installed.
     SnapshotInstalled {
         vote: WireVote,
     },
@@ -85,36 +88,36 @@ pub enum PeerResponse {
     Proposed {
         outcome: Vec<u8>,
     },
-    /// A state serves the read once it has applied that many entries.
+    /// The read may be served once `read_index` entries have been applied.
     ReadIndex {
-        applied: u64,
+        read_index: u64,
     },
     Refused(Refusal),
-    TakingOver,
+    LeadershipTransferStarted,
 }
 
-/// Why a core does not do what another asked.
+/// Why a Raft member refused a request.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    #[error("malformed: {detail}")]
+    #[error("malformed message: {detail}")]
     Malformed { detail: String },
     #[error("{bytes} bytes exceed the limit of {limit}")]
     TooLarge { bytes: u64, limit: u64 },
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader { leader: Option<u64> },
-    #[error("the leader cannot reach a majority")]
+    #[error("the leader cannot reach a quorum")]
     NoQuorum,
-    #[error("too much is waiting already")]
+    #[error("too many pending requests")]
     Overloaded,
-    #[error("snapshot transfer: {detail}")]
-    Transfer { detail: String },
+    #[error("snapshot transfer failed: {detail}")]
+    SnapshotTransfer { detail: String },
     #[error("this node is stopping")]
     Stopped,
 }
 
 impl PeerRequest {
     pub fn encode(&self) -> Bytes {
-        Bytes::from(frame::seal(REQUEST, self))
+        Bytes::from(frame::encode(REQUEST_FORMAT, self))
     }
 
     pub fn decode(bytes: &[u8], limit: usize) -> Result<Self, Refusal> {
@@ -124,13 +127,13 @@ impl PeerRequest {
                 limit: limit as u64,
             });
         }
-        Ok(frame::open(REQUEST, bytes)?)
+        Ok(frame::decode(REQUEST_FORMAT, bytes)?)
     }
 }
 
 impl PeerResponse {
     pub fn encode(&self) -> Bytes {
-        Bytes::from(frame::seal(RESPONSE, self))
+        Bytes::from(frame::encode(RESPONSE_FORMAT, self))
     }
 
     pub fn decode(bytes: &[u8], limit: usize) -> Result<Self, Refusal> {
@@ -140,7 +143,7 @@ impl PeerResponse {
                 limit: limit as u64,
             });
         }
-        Ok(frame::open(RESPONSE, bytes)?)
+        Ok(frame::decode(RESPONSE_FORMAT, bytes)?)
     }
 }
 

@@ -1,13 +1,12 @@
-//! What cores say to each other, as sealed bytes.
+//! The wire format of RPCs between Raft members.
 //!
-//! ```text
-//! openraft type  -> mirror (raft)    -> PeerRequest  -> frame -> Link
-//! PeerResponse   <- frame            <- checked      <- handle()
-//! ```
+//! openraft's types have no stable layout, so each has a mirror type here whose encoding is frozen
+//! by golden files. Everything received from a peer is checked against openraft's assumptions
+//! before it reaches openraft.
 //!
-//! openraft's types have no stable layout, so each has a mirror here; the
-//! mirrors are frozen by golden files. What comes from a peer is checked for
-//! everything that openraft takes for granted before it gets there.
+//! - `message`: requests, responses and their framing.
+//! - `raft`: the mirror types and their conversions.
+//! - `check`: validation of received messages.
 
 pub(crate) mod check;
 pub(crate) mod message;

@@ -1,4 +1,5 @@
-//! Mirrors of openraft's types, with a layout of our own.
+//! Wire representations of openraft's types, which have no stable layout of their own, and the
+//! conversions to and from them. Field order is part of the wire format.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,8 @@ use crate::raft::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct WireVote {
     pub term: u64,
-    pub node: Option<u64>,
+    pub voted_for: Option<u64>,
+    /// Whether a quorum granted the vote, making `voted_for` the leader.
     pub committed: bool,
 }
 
@@ -26,7 +28,7 @@ pub struct WireLogId {
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct WireMembership {
-    /// One set of voters, or two in the midst of a change.
+    /// One voter set, or two during joint consensus.
     pub configs: Vec<Vec<u64>>,
     /// Voters and learners.
     pub nodes: Vec<u64>,
@@ -41,24 +43,24 @@ pub struct WireEntry {
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum WireBody {
     Blank,
-    /// An encoded batch.
+    /// An encoded batch of requests for the state machine.
     Batch(Vec<u8>),
     Membership(WireMembership),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct WireSnapshotMeta {
-    pub last: Option<WireLogId>,
-    pub membership_id: Option<WireLogId>,
+    pub last_log_id: Option<WireLogId>,
+    pub membership_log_id: Option<WireLogId>,
     pub membership: WireMembership,
-    pub id: String,
+    pub snapshot_id: String,
 }
 
 impl From<&Vote> for WireVote {
     fn from(vote: &Vote) -> Self {
         Self {
             term: vote.leader_id.term,
-            node: vote.leader_id.voted_for,
+            voted_for: vote.leader_id.voted_for,
             committed: vote.committed,
         }
     }
@@ -69,7 +71,7 @@ impl From<WireVote> for Vote {
         Self {
             leader_id: LeaderId {
                 term: vote.term,
-                voted_for: vote.node,
+                voted_for: vote.voted_for,
             },
             committed: vote.committed,
         }
@@ -87,7 +89,7 @@ impl From<&LogId> for WireLogId {
 
 impl From<WireLogId> for LogId {
     fn from(id: WireLogId) -> Self {
-        // The node is no part of a log id when a term has one leader.
+        // With one leader per term, openraft ignores the node ID in a log ID.
         Self::new(CommittedLeaderId::new(id.term, 0), id.index)
     }
 }
@@ -117,7 +119,7 @@ impl From<WireMembership> for Membership<u64, EmptyNode> {
 }
 
 impl WireEntry {
-    pub(crate) fn of(entry: &Entry<TypeConfig>) -> Self {
+    pub(crate) fn from_entry(entry: &Entry<TypeConfig>) -> Self {
         Self {
             id: WireLogId::from(&entry.log_id),
             body: match &entry.payload {
@@ -143,10 +145,10 @@ impl WireEntry {
 impl From<&SnapshotMeta> for WireSnapshotMeta {
     fn from(meta: &SnapshotMeta) -> Self {
         Self {
-            last: meta.last_log_id.as_ref().map(WireLogId::from),
-            membership_id: meta.last_membership.log_id().as_ref().map(WireLogId::from),
+            last_log_id: meta.last_log_id.as_ref().map(WireLogId::from),
+            membership_log_id: meta.last_membership.log_id().as_ref().map(WireLogId::from),
             membership: meta.last_membership.membership().into(),
-            id: meta.snapshot_id.clone(),
+            snapshot_id: meta.snapshot_id.clone(),
         }
     }
 }
@@ -154,12 +156,12 @@ impl From<&SnapshotMeta> for WireSnapshotMeta {
 impl From<WireSnapshotMeta> for SnapshotMeta {
     fn from(meta: WireSnapshotMeta) -> Self {
         Self {
-            last_log_id: meta.last.map(LogId::from),
+            last_log_id: meta.last_log_id.map(LogId::from),
             last_membership: StoredMembership::new(
-                meta.membership_id.map(LogId::from),
+                meta.membership_log_id.map(LogId::from),
                 meta.membership.into(),
             ),
-            snapshot_id: meta.id,
+            snapshot_id: meta.snapshot_id,
         }
     }
 }

@@ -1,6 +1,7 @@
+{{- /* The cookie: the shared secret that admits nodes. Generated once and reused on upgrades. */}}
 {{- if not .Values.cookie.existingSecret }}
 {{- $name := printf "%s-cookie" .Release.Name }}
-{{- $kept := lookup "v1" "Secret" .Release.Namespace $name }}
+{{- $existing := lookup "v1" "Secret" .Release.Namespace $name }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -9,11 +10,11 @@ metadata:
     app.kubernetes.io/name: quorate
     app.kubernetes.io/instance: {{ .Release.Name }}
   annotations:
-    # The cluster goes on with it if it is installed again.
+    # Keep the Secret on uninstall, so that a reinstalled release uses the same cookie.
     helm.sh/resource-policy: keep
 data:
-  {{- if $kept }}
-  cookie: {{ index $kept.data "cookie" }}
+  {{- if $existing }}
+  cookie: {{ index $existing.data "cookie" }}
   {{- else }}
   cookie: {{ randAlphaNum 64 | b64enc }}
   {{- end }}

@@ -1,5 +1,7 @@
+# The core nodes: a StatefulSet that stores the cluster state and replicates it with Raft.
+# The cores form the cluster on their first start.
 {{- if and .Release.IsInstall (gt (int .Values.cores.bootstrapExpect) (int .Values.cores.count)) }}
-{{- fail "cores.bootstrapExpect is more than cores.count: no cluster would be formed" }}
+{{- fail "cores.bootstrapExpect must not exceed cores.count, or the cluster can never form" }}
 {{- end }}
 apiVersion: v1
 kind: ServiceAccount
@@ -10,7 +12,8 @@ metadata:
     app.kubernetes.io/instance: {{ .Release.Name }}
     app.kubernetes.io/component: core
 ---
-# To find each other, and to remember that the cluster was formed.
+# Cores discover each other through EndpointSlices, and create a Lease to record that the cluster
+# was formed.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -43,8 +46,8 @@ subjects:
   - kind: ServiceAccount
     name: {{ .Release.Name }}-core
 ---
-# Gives each core a name, and leads replicants to them. Cores are ready when they are one cluster,
-# and find each other before that.
+# Headless Service: gives each core a stable DNS name and lets replicants discover the cores.
+# It publishes unready pods because cores must discover each other before they can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -90,7 +93,7 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-cores
   replicas: {{ .Values.cores.count }}
-  # They wait for each other at the first start.
+  # Start all pods at once: during bootstrap, no core is ready until the others are running.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -114,8 +117,8 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # Not again when there is something in the volume: the node does not start in a directory that a
-        # group may write to.
+        # The default policy makes the whole volume group-writable on every pod start, and the node
+        # refuses to start with a group-writable data directory.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       affinity:
@@ -140,7 +143,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            {{- $own := dict
+            {{- $defaults := dict
               "cluster.bootstrap_expect" (toString .Values.cores.bootstrapExpect)
               "cluster.discovery_strategy" "k8s"
               "cluster.k8s.namespace" "$(POD_NAMESPACE)"
@@ -151,7 +154,7 @@ spec:
               "node.roles" "core"
               "transport.advertise" "[$(POD_IP)]:4370"
             }}
-            {{- include "quorate.settings" (merge dict .Values.cores.settings .Values.settings $own) | trim | nindent 12 }}
+            {{- include "quorate.settings" (merge dict .Values.cores.settings .Values.settings $defaults) | trim | nindent 12 }}
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
           livenessProbe:

@@ -1,3 +1,5 @@
+# The replicant nodes: a Deployment that serves MQTT clients and can be scaled with the load.
+# Replicants discover the cores through DNS and need no persistent storage or Kubernetes API access.
 apiVersion: v1
 kind: Service
 metadata:
@@ -88,7 +90,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            {{- $own := dict
+            {{- $defaults := dict
               "cluster.discovery_strategy" "dns"
               "cluster.dns.name" (printf "%s-cores.$(POD_NAMESPACE).svc.%s" .Release.Name .Values.clusterDomain)
               "node.cookie" "file:///etc/quorate/secret/cookie"
@@ -97,7 +99,7 @@ spec:
               "node.roles" "replicant"
               "transport.advertise" "[$(POD_IP)]:4370"
             }}
-            {{- include "quorate.settings" (merge dict .Values.replicants.settings .Values.settings $own) | trim | nindent 12 }}
+            {{- include "quorate.settings" (merge dict .Values.replicants.settings .Values.settings $defaults) | trim | nindent 12 }}
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
             - { name: mqtt, containerPort: 1883, protocol: TCP }

@@ -1,5 +1,5 @@
-//! Stands in for the API server of Kubernetes: the parts that are asked for, in the documented
-//! shapes, over TLS, for whoever has the token and the right.
+//! A fake Kubernetes API server for discovery tests. It serves EndpointSlices, Endpoints and Leases
+//! over TLS, checks the bearer token and can simulate RBAC denials and failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -27,70 +27,71 @@ use super::authority::write_certificates;
 pub(crate) struct ApiServer {
     pub(crate) port: u16,
     pub(crate) ca: PathBuf,
-    /// What nodes show. Another one may be there from one moment to the next.
+    /// The token file that clients read. A test may overwrite it to simulate rotation.
     pub(crate) token: PathBuf,
     state: Arc<Mutex<ApiState>>,
-    _home: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
-/// What it answers with. A test may change it at any time.
+/// The server's objects and behaviour. A test may change them at any time.
 pub(crate) struct ApiState {
-    /// The service account has rights in this one alone.
+    /// The only namespace that the service account may access.
     pub(crate) namespace: &'static str,
     pub(crate) service: &'static str,
-    pub(crate) accepted: String,
-    /// What a service account may not do, as `list endpointslices`.
+    pub(crate) accepted_token: String,
+    /// Forbidden operations, such as `list endpointslices`.
     pub(crate) denied: BTreeSet<&'static str>,
-    /// It is of a time before there were slices.
-    pub(crate) is_old: bool,
+    /// Simulates a Kubernetes version without the EndpointSlice API.
+    pub(crate) predates_slices: bool,
     pub(crate) slices: Vec<Value>,
     pub(crate) endpoints: Value,
     pub(crate) leases: BTreeMap<String, Value>,
-    /// On one page, whatever was asked for.
-    pub(crate) page: usize,
-    /// It answers with this alone.
+    /// Slices per page, regardless of the requested limit.
+    pub(crate) page_size: usize,
+    /// If set, every request fails with this status.
     pub(crate) failure: Option<StatusCode>,
     pub(crate) delay: Duration,
-    /// The listing that goes on has been forgotten, this once.
-    pub(crate) forgets: bool,
+    /// Rejects the next continue token with 410 Gone, then resets.
+    pub(crate) expire_continue_token: bool,
 }
 
 impl ApiServer {
     pub(crate) fn start() -> Self {
-        let home = tempfile::tempdir().unwrap();
-        let [ca, cert, key] = write_certificates(home.path());
-        let token = home.path().join("token");
+        let dir = tempfile::tempdir().unwrap();
+        let [ca, cert, key] = write_certificates(dir.path());
+        let token = dir.path().join("token");
         fs::write(&token, "first\n").unwrap();
         let state = Arc::new(Mutex::new(ApiState {
             namespace: "iot",
             service: "quorate-cores",
-            accepted: "first".to_owned(),
+            accepted_token: "first".to_owned(),
             denied: BTreeSet::new(),
-            is_old: false,
+            predates_slices: false,
             slices: Vec::new(),
             endpoints: json!({}),
             leases: BTreeMap::new(),
-            page: 500,
+            page_size: 500,
             failure: None,
             delay: Duration::ZERO,
-            forgets: false,
+            expire_continue_token: false,
         }));
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (acceptor, served) = (acceptor(&cert, &key), Arc::clone(&state));
-        // A test may have a runtime of its own, or none. This one ends with the process.
+        let (acceptor, server_state) = (tls_acceptor(&cert, &key), Arc::clone(&state));
+        // Use a dedicated runtime, because the test may not have one. It runs until the process
+        // exits.
         std::thread::spawn(move || {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = runtime.enable_all().build().unwrap();
-            runtime.block_on(serve(listener, acceptor, served));
+            runtime.block_on(serve(listener, acceptor, server_state));
         });
         Self {
             port,
             ca,
             token,
             state,
-            _home: home,
+            _dir: dir,
         }
     }
 
@@ -99,8 +100,8 @@ impl ApiServer {
     }
 }
 
-/// A part of a service: an address, the name of the pod, and whether it is being deleted.
-pub(crate) fn slice(port: u16, pods: &[(&str, &str, bool)]) -> Value {
+/// Builds an EndpointSlice. Each pod is given as (IP address, hostname, is terminating).
+pub(crate) fn endpoint_slice(port: u16, pods: &[(&str, &str, bool)]) -> Value {
     let endpoints = pods.iter().map(|(address, hostname, is_terminating)| {
         json!({
             "addresses": [address],
@@ -119,7 +120,7 @@ pub(crate) fn slice(port: u16, pods: &[(&str, &str, bool)]) -> Value {
     })
 }
 
-fn acceptor(cert: &Path, key: &Path) -> TlsAcceptor {
+fn tls_acceptor(cert: &Path, key: &Path) -> TlsAcceptor {
     let chain = CertificateDer::pem_file_iter(cert).unwrap();
     let key = PrivateKeyDer::from_pem_file(key).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -141,20 +142,20 @@ async fn serve(
         let (stream, _) = listener.accept().await.unwrap();
         let (acceptor, state) = (acceptor.clone(), Arc::clone(&state));
         tokio::spawn(async move {
-            // Whoever does not believe in it goes away.
+            // Clients that do not trust the certificate abort the handshake.
             let Ok(stream) = acceptor.accept(stream).await else {
                 return;
             };
-            let answer = service_fn(|request| answer(request, Arc::clone(&state)));
+            let service = service_fn(|request| handle_request(request, Arc::clone(&state)));
             let connection = hyper::server::conn::http1::Builder::new();
             let _ = connection
-                .serve_connection(TokioIo::new(stream), answer)
+                .serve_connection(TokioIo::new(stream), service)
                 .await;
         });
     }
 }
 
-async fn answer(
+async fn handle_request(
     request: Request<Incoming>,
     state: Arc<Mutex<ApiState>>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
@@ -165,17 +166,20 @@ async fn answer(
     let token = head
         .headers
         .get(AUTHORIZATION)
-        .map(|it| it.to_str().unwrap().to_owned());
+        .map(|header| header.to_str().unwrap().to_owned());
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
-    let (status, answer) = state
-        .lock()
-        .unwrap()
-        .answer(&head.method, path, query, token, &body);
+    let (status, response_body) =
+        state
+            .lock()
+            .unwrap()
+            .route(&head.method, path, query, token, &body);
     let response = Response::builder().status(status);
-    Ok(response.body(Full::from(answer.to_string())).unwrap())
+    Ok(response
+        .body(Full::from(response_body.to_string()))
+        .unwrap())
 }
 
-fn status(code: StatusCode, reason: &str, message: &str) -> (StatusCode, Value) {
+fn error_response(code: StatusCode, reason: &str, message: &str) -> (StatusCode, Value) {
     let body = json!({
         "kind": "Status", "apiVersion": "v1", "status": "Failure",
         "reason": reason, "message": message, "code": code.as_u16(),
@@ -184,7 +188,7 @@ fn status(code: StatusCode, reason: &str, message: &str) -> (StatusCode, Value) 
 }
 
 impl ApiState {
-    fn answer(
+    fn route(
         &mut self,
         method: &Method,
         path: &str,
@@ -193,14 +197,14 @@ impl ApiState {
         body: &[u8],
     ) -> (StatusCode, Value) {
         if let Some(failure) = self.failure {
-            return status(failure, "InternalError", "etcdserver: request timed out");
+            return error_response(failure, "InternalError", "etcdserver: request timed out");
         }
-        if token != Some(format!("Bearer {}", self.accepted)) {
-            return status(StatusCode::UNAUTHORIZED, "Unauthorized", "Unauthorized");
+        if token != Some(format!("Bearer {}", self.accepted_token)) {
+            return error_response(StatusCode::UNAUTHORIZED, "Unauthorized", "Unauthorized");
         }
         let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
         if !path.contains(&format!("/namespaces/{}/", self.namespace)) {
-            return status(StatusCode::FORBIDDEN, "Forbidden", "another namespace");
+            return error_response(StatusCode::FORBIDDEN, "Forbidden", "another namespace");
         }
         match (method, parts.as_slice()) {
             (
@@ -213,7 +217,7 @@ impl ApiState {
                     _,
                     "endpointslices",
                 ],
-            ) => self.list(query),
+            ) => self.list_slices(query),
             (&Method::GET, ["api", "v1", "namespaces", _, "endpoints", _]) => {
                 match self.denial("get endpoints") {
                     Some(denial) => denial,
@@ -245,9 +249,9 @@ impl ApiState {
             ) => match (self.denial("get leases"), self.leases.get(*name)) {
                 (Some(denial), _) => denial,
                 (None, Some(lease)) => (StatusCode::OK, lease.clone()),
-                (None, None) => status(StatusCode::NOT_FOUND, "NotFound", "not found"),
+                (None, None) => error_response(StatusCode::NOT_FOUND, "NotFound", "not found"),
             },
-            _ => status(
+            _ => error_response(
                 StatusCode::NOT_FOUND,
                 "NotFound",
                 "the server could not find it",
@@ -255,45 +259,52 @@ impl ApiState {
         }
     }
 
-    fn denial(&self, what: &str) -> Option<(StatusCode, Value)> {
-        let message = format!("User \"system:serviceaccount:default:default\" cannot {what}");
-        let is_denied = self.denied.contains(what);
-        is_denied.then(|| status(StatusCode::FORBIDDEN, "Forbidden", &message))
+    fn denial(&self, operation: &str) -> Option<(StatusCode, Value)> {
+        let message = format!("User \"system:serviceaccount:default:default\" cannot {operation}");
+        let is_denied = self.denied.contains(operation);
+        is_denied.then(|| error_response(StatusCode::FORBIDDEN, "Forbidden", &message))
     }
 
-    fn list(&mut self, query: &str) -> (StatusCode, Value) {
-        if self.is_old {
-            return status(StatusCode::NOT_FOUND, "NotFound", "no such resource");
+    fn list_slices(&mut self, query: &str) -> (StatusCode, Value) {
+        if self.predates_slices {
+            return error_response(StatusCode::NOT_FOUND, "NotFound", "no such resource");
         }
         if let Some(denial) = self.denial("list endpointslices") {
             return denial;
         }
         let label = format!("kubernetes.io%2Fservice-name%3D{}", self.service);
         assert!(query.contains(&format!("labelSelector={label}")));
-        let parameters = query.split('&').filter_map(|it| it.split_once('='));
-        let mut from = 0;
+        let parameters = query
+            .split('&')
+            .filter_map(|parameter| parameter.split_once('='));
+        let mut start = 0;
         for (name, value) in parameters {
             if name == "continue" {
-                // Such tokens are no words that a URL takes as they are.
-                from = value.strip_prefix("at%20%2B").unwrap().parse().unwrap();
+                // The token contains a space and a `+` to check that the client percent-encodes it.
+                start = value.strip_prefix("at%20%2B").unwrap().parse().unwrap();
             }
         }
-        if from > 0 && std::mem::take(&mut self.forgets) {
-            return status(
+        if start > 0 && std::mem::take(&mut self.expire_continue_token) {
+            return error_response(
                 StatusCode::GONE,
                 "Expired",
                 "the continue parameter is too old",
             );
         }
-        let items: Vec<&Value> = self.slices.iter().skip(from).take(self.page).collect();
-        let end = from + items.len();
-        let next = match end < self.slices.len() {
+        let items: Vec<&Value> = self
+            .slices
+            .iter()
+            .skip(start)
+            .take(self.page_size)
+            .collect();
+        let end = start + items.len();
+        let continue_token = match end < self.slices.len() {
             true => format!("at +{end}"),
             false => String::new(),
         };
         let list = json!({
             "kind": "EndpointSliceList", "apiVersion": "discovery.k8s.io/v1",
-            "metadata": { "resourceVersion": "7", "continue": next }, "items": items,
+            "metadata": { "resourceVersion": "7", "continue": continue_token }, "items": items,
         });
         (StatusCode::OK, list)
     }
@@ -305,7 +316,7 @@ impl ApiState {
         let lease: Value = serde_json::from_slice(body).unwrap();
         let name = lease["metadata"]["name"].as_str().unwrap().to_owned();
         if self.leases.contains_key(&name) {
-            return status(StatusCode::CONFLICT, "AlreadyExists", "already exists");
+            return error_response(StatusCode::CONFLICT, "AlreadyExists", "already exists");
         }
         self.leases.insert(name, lease.clone());
         (StatusCode::CREATED, lease)

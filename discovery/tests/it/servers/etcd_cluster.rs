@@ -1,4 +1,4 @@
-//! Real etcd servers on loopback.
+//! Runs a cluster of real etcd processes on loopback for discovery tests.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use quorate_faults::ports::free_port;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct EtcdCluster {
     members: Vec<Member>,
-    /// For clients and servers alike.
+    /// Used both by the servers and by `etcdctl`.
     tls: Option<TlsFiles>,
-    _home: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 #[derive(Clone)]
@@ -20,8 +20,8 @@ pub(crate) struct TlsFiles {
     pub(crate) ca: PathBuf,
     pub(crate) cert: PathBuf,
     pub(crate) key: PathBuf,
-    /// Whether clients have to show a certificate as well.
-    pub(crate) asks_clients: bool,
+    /// Whether clients must present a certificate.
+    pub(crate) requires_client_cert: bool,
 }
 
 struct Member {
@@ -33,9 +33,9 @@ struct Member {
 
 impl EtcdCluster {
     pub(crate) fn start(size: usize, tls: Option<TlsFiles>) -> Self {
-        let home = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let member = |number| Member {
-            dir: home.path().join(format!("m{number}")),
+            dir: dir.path().join(format!("m{number}")),
             client_port: free_port(),
             peer_port: free_port(),
             child: None,
@@ -43,7 +43,7 @@ impl EtcdCluster {
         let mut cluster = Self {
             members: (0..size).map(member).collect(),
             tls,
-            _home: home,
+            _dir: dir,
         };
         cluster.start_all();
         cluster
@@ -51,7 +51,7 @@ impl EtcdCluster {
 
     pub(crate) fn urls(&self) -> Vec<String> {
         let members = 0..self.members.len();
-        members.map(|at| self.url(at)).collect()
+        members.map(|index| self.url(index)).collect()
     }
 
     pub(crate) fn ports(&self) -> Vec<u16> {
@@ -61,78 +61,85 @@ impl EtcdCluster {
             .collect()
     }
 
-    fn url(&self, at: usize) -> String {
+    fn url(&self, index: usize) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        format!("{scheme}://127.0.0.1:{}", self.members[at].client_port)
+        format!("{scheme}://127.0.0.1:{}", self.members[index].client_port)
     }
 
-    /// Returns when they answer.
+    /// Starts every member that is not running and waits until all are healthy.
     pub(crate) fn start_all(&mut self) {
-        for at in 0..self.members.len() {
-            if self.members[at].child.is_none() {
-                self.members[at].child = Some(self.command(at).spawn().unwrap());
+        for index in 0..self.members.len() {
+            if self.members[index].child.is_none() {
+                self.members[index].child = Some(self.member_command(index).spawn().unwrap());
             }
         }
-        let end = Instant::now() + PATIENCE;
-        while self.try_control(&["endpoint", "health"]).is_err() {
-            assert!(Instant::now() < end, "etcd does not come up");
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        while self.try_etcdctl(&["endpoint", "health"]).is_err() {
+            assert!(
+                Instant::now() < deadline,
+                "etcd did not become healthy in time"
+            );
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 
-    pub(crate) fn kill(&mut self, at: usize) {
-        if let Some(mut child) = self.members[at].child.take() {
+    pub(crate) fn kill(&mut self, index: usize) {
+        if let Some(mut child) = self.members[index].child.take() {
             child.kill().unwrap();
             child.wait().unwrap();
         }
     }
 
     pub(crate) fn kill_all(&mut self) {
-        (0..self.members.len()).for_each(|at| self.kill(at));
+        (0..self.members.len()).for_each(|index| self.kill(index));
     }
 
-    /// What `etcdctl` says.
-    pub(crate) fn control(&self, arguments: &[&str]) -> String {
-        self.try_control(arguments).unwrap()
+    /// Runs `etcdctl` and returns its standard output.
+    pub(crate) fn etcdctl(&self, arguments: &[&str]) -> String {
+        self.try_etcdctl(arguments).unwrap()
     }
 
-    fn try_control(&self, arguments: &[&str]) -> Result<String, String> {
+    fn try_etcdctl(&self, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new("etcdctl");
         command.env("ETCDCTL_API", "3");
         command.arg(format!("--endpoints={}", self.urls().join(",")));
         if let Some(tls) = &self.tls {
             command.arg(format!("--cacert={}", tls.ca.display()));
-            if tls.asks_clients {
+            if tls.requires_client_cert {
                 command.arg(format!("--cert={}", tls.cert.display()));
                 command.arg(format!("--key={}", tls.key.display()));
             }
         }
-        let ended = command.args(arguments).output().unwrap();
-        match ended.status.success() {
-            true => Ok(String::from_utf8(ended.stdout).unwrap()),
-            false => Err(String::from_utf8_lossy(&ended.stderr).into_owned()),
+        let output = command.args(arguments).output().unwrap();
+        match output.status.success() {
+            true => Ok(String::from_utf8(output.stdout).unwrap()),
+            false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
         }
     }
 
-    fn command(&self, at: usize) -> Command {
-        let member = &self.members[at];
-        let peer = |at: usize| format!("http://127.0.0.1:{}", self.members[at].peer_port);
-        let all = (0..self.members.len()).map(|at| format!("m{at}={}", peer(at)));
+    fn member_command(&self, index: usize) -> Command {
+        let member = &self.members[index];
+        let peer_url = |index: usize| format!("http://127.0.0.1:{}", self.members[index].peer_port);
+        let initial_cluster =
+            (0..self.members.len()).map(|index| format!("m{index}={}", peer_url(index)));
         let mut command = Command::new("etcd");
-        // It refuses processors that it does not know, unless it is told otherwise.
+        // etcd refuses to start on an unsupported CPU architecture unless this is set.
         command.env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH);
-        command.args(["--name", &format!("m{at}"), "--logger", "zap"]);
-        command.args(["--data-dir", path(&member.dir)]);
-        command.args(["--listen-client-urls", &self.url(at)]);
-        command.args(["--advertise-client-urls", &self.url(at)]);
-        command.args(["--listen-peer-urls", &peer(at)]);
-        command.args(["--initial-advertise-peer-urls", &peer(at)]);
-        command.args(["--initial-cluster", &all.collect::<Vec<_>>().join(",")]);
+        command.args(["--name", &format!("m{index}"), "--logger", "zap"]);
+        command.args(["--data-dir", path_str(&member.dir)]);
+        command.args(["--listen-client-urls", &self.url(index)]);
+        command.args(["--advertise-client-urls", &self.url(index)]);
+        command.args(["--listen-peer-urls", &peer_url(index)]);
+        command.args(["--initial-advertise-peer-urls", &peer_url(index)]);
+        command.args([
+            "--initial-cluster",
+            &initial_cluster.collect::<Vec<_>>().join(","),
+        ]);
         if let Some(tls) = &self.tls {
-            command.args(["--cert-file", path(&tls.cert)]);
-            command.args(["--key-file", path(&tls.key)]);
-            if tls.asks_clients {
-                command.args(["--client-cert-auth", "--trusted-ca-file", path(&tls.ca)]);
+            command.args(["--cert-file", path_str(&tls.cert)]);
+            command.args(["--key-file", path_str(&tls.key)]);
+            if tls.requires_client_cert {
+                command.args(["--client-cert-auth", "--trusted-ca-file", path_str(&tls.ca)]);
             }
         }
         command.stdout(Stdio::null()).stderr(Stdio::null());
@@ -140,7 +147,7 @@ impl EtcdCluster {
     }
 }
 
-fn path(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 

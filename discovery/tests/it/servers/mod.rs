@@ -1,4 +1,5 @@
-//! DNS, etcd and Kubernetes test servers for core discovery. The node tests include them too.
+//! Servers for the discovery tests: a fake Kubernetes API server, real etcd and BIND processes, and
+//! TLS certificates for them. The `node` crate's tests include these files too.
 
 pub(crate) mod api_server;
 pub(crate) mod authority;

@@ -1,4 +1,5 @@
-//! A real name server on loopback, which has the zones `test` and `broken`.
+//! Runs a real BIND name server on loopback for discovery tests. It serves the zone `test`; the
+//! zone `broken` has an invalid zone file, so queries for it fail.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -8,21 +9,21 @@ use std::time::{Duration, Instant};
 
 use quorate_faults::ports::free_port;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const LOG_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct NameServer {
-    home: tempfile::TempDir,
+    temp_dir: tempfile::TempDir,
     port: u16,
     serial: u32,
     child: Child,
 }
 
 impl NameServer {
-    /// With these records of the zone `test`, as `core1 A 127.0.0.1`.
+    /// Starts the server with `records` in the zone `test`, such as `core1 A 127.0.0.1`.
     pub(crate) fn start(records: &str) -> Self {
-        let home = tempfile::tempdir().unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
         let port = free_port();
-        let dir = home.path().display().to_string();
+        let dir = temp_dir.path().display().to_string();
         let config = format!(
             "options {{ directory \"{dir}\"; listen-on port {port} {{ 127.0.0.1; }}; \
              listen-on-v6 {{ none; }}; recursion no; pid-file none; session-keyfile none; \
@@ -31,23 +32,23 @@ impl NameServer {
              zone \"test\" {{ type master; file \"{dir}/test.zone\"; }};\n\
              zone \"broken\" {{ type master; file \"{dir}/broken.zone\"; }};\n"
         );
-        fs::write(home.path().join("named.conf"), config).unwrap();
-        fs::write(home.path().join("broken.zone"), "this is no zone\n").unwrap();
-        write_zone(&home.path().join("test.zone"), 1, records);
+        fs::write(temp_dir.path().join("named.conf"), config).unwrap();
+        fs::write(temp_dir.path().join("broken.zone"), "this is no zone\n").unwrap();
+        write_zone(&temp_dir.path().join("test.zone"), 1, records);
         let mut command = Command::new("named");
         command
             .arg("-f")
             .arg("-c")
-            .arg(home.path().join("named.conf"));
-        let log = fs::File::create(home.path().join("log")).unwrap();
+            .arg(temp_dir.path().join("named.conf"));
+        let log = fs::File::create(temp_dir.path().join("log")).unwrap();
         command.arg("-g").stdout(Stdio::null()).stderr(log);
         let server = Self {
             child: command.spawn().unwrap(),
-            home,
+            temp_dir,
             port,
             serial: 1,
         };
-        server.wait_for("all zones loaded");
+        server.wait_for_log("all zones loaded");
         server
     }
 
@@ -55,38 +56,38 @@ impl NameServer {
         SocketAddr::from(([127, 0, 0, 1], self.port))
     }
 
-    /// Has other records from now on.
-    pub(crate) fn change(&mut self, records: &str) {
+    /// Replaces the records of the zone `test` and waits until the server has reloaded it.
+    pub(crate) fn set_records(&mut self, records: &str) {
         self.serial += 1;
-        write_zone(&self.zone(), self.serial, records);
+        write_zone(&self.zone_path(), self.serial, records);
         let pid = rustix::process::Pid::from_raw(self.child.id() as i32).unwrap();
         rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
-        self.wait_for(&format!("zone test/IN: loaded serial {}", self.serial));
+        self.wait_for_log(&format!("zone test/IN: loaded serial {}", self.serial));
     }
 
-    fn zone(&self) -> PathBuf {
-        self.home.path().join("test.zone")
+    fn zone_path(&self) -> PathBuf {
+        self.temp_dir.path().join("test.zone")
     }
 
-    fn wait_for(&self, line: &str) {
-        let end = Instant::now() + PATIENCE;
-        let log = || fs::read_to_string(self.home.path().join("log")).unwrap();
+    fn wait_for_log(&self, line: &str) {
+        let deadline = Instant::now() + LOG_WAIT_TIMEOUT;
+        let log = || fs::read_to_string(self.temp_dir.path().join("log")).unwrap();
         while !log().contains(line) {
-            assert!(Instant::now() < end, "no {line:?} in\n{}", log());
+            assert!(Instant::now() < deadline, "no {line:?} in\n{}", log());
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 }
 
 fn write_zone(file: &PathBuf, serial: u32, records: &str) {
-    let head =
+    let header =
         format!("$TTL 600\n@ SOA ns.test. host.test. {serial} 60 60 60 600\n@ NS ns.test.\n");
-    fs::write(file, format!("{head}ns A 127.0.0.1\n{records}\n")).unwrap();
+    fs::write(file, format!("{header}ns A 127.0.0.1\n{records}\n")).unwrap();
 }
 
 impl Drop for NameServer {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,4 +1,7 @@
-//! The network between the nodes, and what can go wrong with it.
+//! The fault-injecting network between the nodes of the test cluster, with two backends:
+//!
+//! - `relays`: user-space UDP relays, which can drop, delay, duplicate and reorder packets.
+//! - `namespaces`: kernel network namespaces, where nftables rules drop packets.
 
 mod namespaces;
 mod relays;
@@ -7,26 +10,26 @@ use serde::{Deserialize, Serialize};
 
 use self::namespaces::Namespaces;
 use self::relays::Relays;
-use super::layout::{Ground, Layout};
+use super::layout::{Layout, NetworkMode};
 
-/// What becomes of datagrams on their way.
+/// The faults applied to packets on one link. The default is a healthy link.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Quality {
-    pub(crate) is_cut: bool,
+pub(crate) struct LinkFaults {
+    pub(crate) is_blocked: bool,
     pub(crate) loss_permille: u64,
     pub(crate) duplicate_permille: u64,
     pub(crate) delay_ms: u64,
-    /// Up to so much more, for each datagram its own: so they overtake each other.
+    /// Maximum extra delay, drawn separately for each packet, which causes reordering.
     pub(crate) jitter_ms: u64,
 }
 
-/// Packets since the beginning.
+/// Packet totals over all links since the start of the run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
-    pub(crate) passed: u64,
-    pub(crate) late: u64,
-    pub(crate) doubled: u64,
-    pub(crate) lost: u64,
+pub(crate) struct PacketCounts {
+    pub(crate) forwarded: u64,
+    pub(crate) delayed: u64,
+    pub(crate) duplicated: u64,
+    pub(crate) dropped: u64,
 }
 
 pub(crate) enum Network {
@@ -34,24 +37,24 @@ pub(crate) enum Network {
     Namespaces(Namespaces),
 }
 
-/// From one node to another, by their numbers.
-pub(crate) type Way = (usize, usize);
+/// A directed link, as the indices of its source and destination nodes.
+pub(crate) type Link = (usize, usize);
 
 impl Network {
     pub(super) async fn start(layout: &Layout) -> anyhow::Result<Self> {
-        Ok(match layout.ground {
-            Ground::Loopback { .. } => Self::Relays(Relays::start(layout).await?),
-            Ground::Namespaces => Self::Namespaces(Namespaces::make(layout)?),
+        Ok(match layout.network_mode {
+            NetworkMode::Loopback { .. } => Self::Relays(Relays::start(layout).await?),
+            NetworkMode::Namespaces => Self::Namespaces(Namespaces::create(layout)?),
         })
     }
 
-    /// What there can be of it here: the kernel loses packets, and has no way to delay them.
-    pub(crate) const fn possible(&self, quality: Quality) -> Quality {
+    /// Removes the faults that this backend cannot inject: namespaces can only drop packets.
+    pub(crate) const fn supported_faults(&self, faults: LinkFaults) -> LinkFaults {
         match self {
-            Self::Relays(_) => quality,
-            Self::Namespaces(_) => Quality {
-                is_cut: quality.is_cut,
-                loss_permille: quality.loss_permille,
+            Self::Relays(_) => faults,
+            Self::Namespaces(_) => LinkFaults {
+                is_blocked: faults.is_blocked,
+                loss_permille: faults.loss_permille,
                 duplicate_permille: 0,
                 delay_ms: 0,
                 jitter_ms: 0,
@@ -59,21 +62,21 @@ impl Network {
         }
     }
 
-    /// All ways that are not named are as they should be.
-    pub(crate) fn change(&self, ways: &[(Way, Quality)]) -> anyhow::Result<()> {
+    /// Applies the given faults and heals all other links.
+    pub(crate) fn set_faults(&self, links: &[(Link, LinkFaults)]) -> anyhow::Result<()> {
         match self {
             Self::Relays(relays) => {
-                relays.set(ways);
+                relays.set_faults(links);
                 Ok(())
             }
-            Self::Namespaces(namespaces) => namespaces.set(ways),
+            Self::Namespaces(namespaces) => namespaces.set_faults(links),
         }
     }
 
-    pub(crate) fn counts(&self) -> anyhow::Result<Counts> {
+    pub(crate) fn packet_counts(&self) -> anyhow::Result<PacketCounts> {
         match self {
-            Self::Relays(relays) => Ok(relays.counts()),
-            Self::Namespaces(namespaces) => namespaces.counts(),
+            Self::Relays(relays) => Ok(relays.packet_counts()),
+            Self::Namespaces(namespaces) => namespaces.packet_counts(),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A network without any privileges: a relay for each way from one node to another, which passes
-//! datagrams on, or does not.
+//! Unprivileged network backend: each node reaches each other node through its own UDP relay, which
+//! can drop, delay and duplicate datagrams.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,151 +14,178 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Counts, Quality};
+use super::{LinkFaults, PacketCounts};
 use crate::cluster::layout::Layout;
 
-const LARGEST_DATAGRAM: usize = 1 << 16;
+const MAX_DATAGRAM_BYTES: usize = 1 << 16;
 
 pub(crate) struct Relays {
-    ways: Arc<Vec<Way>>,
-    size: usize,
-    /// Ended with it.
-    _relays: JoinSet<()>,
+    /// The link from node `from` to node `to` is at index `from * node_count + to`.
+    links: Arc<Vec<LinkState>>,
+    node_count: usize,
+    /// Dropping the set aborts the relay tasks.
+    _tasks: JoinSet<()>,
 }
 
-/// One direction between two nodes, whoever has dialed.
+/// Faults and counters for one direction between two nodes, regardless of which node dialled.
 #[derive(Debug, Default)]
-struct Way {
-    quality: RwLock<Quality>,
-    passed: AtomicU64,
-    late: AtomicU64,
-    doubled: AtomicU64,
-    lost: AtomicU64,
+struct LinkState {
+    faults: RwLock<LinkFaults>,
+    forwarded: AtomicU64,
+    delayed: AtomicU64,
+    duplicated: AtomicU64,
+    dropped: AtomicU64,
 }
 
 impl Relays {
     pub(super) async fn start(layout: &Layout) -> anyhow::Result<Self> {
-        let size = layout.size();
-        let ways = std::iter::repeat_with(Way::default).take(size * size);
-        let ways: Arc<Vec<Way>> = Arc::new(ways.collect());
-        let mut relays = JoinSet::new();
-        for from in 0..size {
-            for to in (0..size).filter(|to| *to != from) {
-                let address = layout.way(from, to);
-                let near = UdpSocket::bind(address).await;
-                let near = near.with_context(|| format!("can't relay at {address}"))?;
+        let node_count = layout.node_count();
+        let links = std::iter::repeat_with(LinkState::default).take(node_count * node_count);
+        let links: Arc<Vec<LinkState>> = Arc::new(links.collect());
+        let mut tasks = JoinSet::new();
+        for from in 0..node_count {
+            for to in (0..node_count).filter(|to| *to != from) {
+                let address = layout.dial_address(from, to);
+                let listener = UdpSocket::bind(address).await;
+                let listener =
+                    listener.with_context(|| format!("cannot bind a relay to {address}"))?;
                 let relay = Relay {
-                    near: Arc::new(near),
-                    target: layout.transport(to),
-                    ways: Arc::clone(&ways),
-                    there: from * size + to,
-                    back: to * size + from,
+                    listener: Arc::new(listener),
+                    target: layout.transport_address(to),
+                    links: Arc::clone(&links),
+                    forward_link: from * node_count + to,
+                    reply_link: to * node_count + from,
                 };
-                relays.spawn(relay.run());
+                tasks.spawn(relay.run());
             }
         }
         Ok(Self {
-            ways,
-            size,
-            _relays: relays,
+            links,
+            node_count,
+            _tasks: tasks,
         })
     }
 
-    pub(super) fn set(&self, changed: &[(super::Way, Quality)]) {
-        for (at, way) in self.ways.iter().enumerate() {
-            let ends = (at / self.size, at % self.size);
-            let quality = changed.iter().find(|(way, _)| *way == ends);
-            let quality = quality.map_or_else(Quality::default, |(_, quality)| *quality);
-            *way.quality.write().unwrap_or_else(PoisonError::into_inner) = quality;
+    pub(super) fn set_faults(&self, faulty_links: &[(super::Link, LinkFaults)]) {
+        for (index, link) in self.links.iter().enumerate() {
+            let node_pair = (index / self.node_count, index % self.node_count);
+            let faults = faulty_links.iter().find(|(link, _)| *link == node_pair);
+            let faults = faults.map_or_else(LinkFaults::default, |(_, faults)| *faults);
+            *link.faults.write().unwrap_or_else(PoisonError::into_inner) = faults;
         }
     }
 
-    /// Datagrams that were passed on and that were not, since the beginning.
-    pub(super) fn counts(&self) -> Counts {
-        let sum = |count: fn(&Way) -> &AtomicU64| {
-            let counts = self.ways.iter().map(|way| count(way).load(Relaxed));
+    /// Packet totals over all links since the start of the run.
+    pub(super) fn packet_counts(&self) -> PacketCounts {
+        let sum = |counter: fn(&LinkState) -> &AtomicU64| {
+            let counts = self.links.iter().map(|link| counter(link).load(Relaxed));
             counts.sum()
         };
-        Counts {
-            passed: sum(|way| &way.passed),
-            late: sum(|way| &way.late),
-            doubled: sum(|way| &way.doubled),
-            lost: sum(|way| &way.lost),
+        PacketCounts {
+            forwarded: sum(|link| &link.forwarded),
+            delayed: sum(|link| &link.delayed),
+            duplicated: sum(|link| &link.duplicated),
+            dropped: sum(|link| &link.dropped),
         }
     }
 }
 
+/// Forwards the datagrams that one node sends to another, and the replies.
 struct Relay {
-    near: Arc<UdpSocket>,
+    /// The socket that the dialling node sends to.
+    listener: Arc<UdpSocket>,
     target: SocketAddr,
-    ways: Arc<Vec<Way>>,
-    there: usize,
-    back: usize,
+    links: Arc<Vec<LinkState>>,
+    forward_link: usize,
+    reply_link: usize,
 }
 
 impl Relay {
     async fn run(self) {
-        let mut far = BTreeMap::<SocketAddr, Arc<UdpSocket>>::new();
-        let mut answers = JoinSet::new();
-        let mut datagram = vec![0; LARGEST_DATAGRAM];
-        let mut rng = Rng::new(self.there as u64);
+        let mut outbound_sockets = BTreeMap::<SocketAddr, Arc<UdpSocket>>::new();
+        let mut reply_tasks = JoinSet::new();
+        let mut datagram = vec![0; MAX_DATAGRAM_BYTES];
+        let mut rng = Rng::new(self.forward_link as u64);
         loop {
-            // An error is a node that is down for the moment.
-            let Ok((length, from)) = self.near.recv_from(&mut datagram).await else {
+            // Errors only mean that a node is temporarily down.
+            let Ok((length, from)) = self.listener.recv_from(&mut datagram).await else {
                 continue;
             };
-            let socket = match far.get(&from) {
+            let socket = match outbound_sockets.get(&from) {
                 Some(socket) => Arc::clone(socket),
                 None => {
-                    let Ok(socket) = self.begin().await else {
+                    let Ok(socket) = self.bind_outbound().await else {
                         continue;
                     };
-                    answers.spawn(self.answer(from, Arc::clone(&socket)));
-                    far.insert(from, Arc::clone(&socket));
+                    reply_tasks.spawn(self.relay_replies(from, Arc::clone(&socket)));
+                    outbound_sockets.insert(from, Arc::clone(&socket));
                     socket
                 }
             };
-            let way = &self.ways[self.there];
-            pass(way, &mut rng, &socket, self.target, &datagram[..length]).await;
+            let link = &self.links[self.forward_link];
+            forward(link, &mut rng, &socket, self.target, &datagram[..length]).await;
         }
     }
 
-    async fn begin(&self) -> std::io::Result<Arc<UdpSocket>> {
+    async fn bind_outbound(&self) -> std::io::Result<Arc<UdpSocket>> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
         Ok(Arc::new(socket))
     }
 
-    fn answer(&self, to: SocketAddr, far: Arc<UdpSocket>) -> impl Future<Output = ()> + use<> {
-        let (near, ways, back) = (Arc::clone(&self.near), Arc::clone(&self.ways), self.back);
+    /// Returns a task that forwards the replies received on `outbound` to the address `to`.
+    fn relay_replies(
+        &self,
+        to: SocketAddr,
+        outbound: Arc<UdpSocket>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (listener, links, reply_link) = (
+            Arc::clone(&self.listener),
+            Arc::clone(&self.links),
+            self.reply_link,
+        );
         async move {
-            let mut datagram = vec![0; LARGEST_DATAGRAM];
-            let mut rng = Rng::new(back as u64);
+            let mut datagram = vec![0; MAX_DATAGRAM_BYTES];
+            let mut rng = Rng::new(reply_link as u64);
             loop {
-                if let Ok(length) = far.recv(&mut datagram).await {
-                    pass(&ways[back], &mut rng, &near, to, &datagram[..length]).await;
+                if let Ok(length) = outbound.recv(&mut datagram).await {
+                    forward(
+                        &links[reply_link],
+                        &mut rng,
+                        &listener,
+                        to,
+                        &datagram[..length],
+                    )
+                    .await;
                 }
             }
         }
     }
 }
 
-/// A node that is gone is one that does not answer: errors are not looked at.
-async fn pass(way: &Way, rng: &mut Rng, socket: &Arc<UdpSocket>, to: SocketAddr, datagram: &[u8]) {
-    let quality = *way.quality.read().unwrap_or_else(PoisonError::into_inner);
-    if quality.is_cut || rng.permille(quality.loss_permille) {
-        way.lost.fetch_add(1, Relaxed);
+/// Sends `datagram`, subject to the link's faults. Send errors are ignored, so a node that is down
+/// appears unresponsive.
+async fn forward(
+    link: &LinkState,
+    rng: &mut Rng,
+    socket: &Arc<UdpSocket>,
+    to: SocketAddr,
+    datagram: &[u8],
+) {
+    let faults = *link.faults.read().unwrap_or_else(PoisonError::into_inner);
+    if faults.is_blocked || rng.permille(faults.loss_permille) {
+        link.dropped.fetch_add(1, Relaxed);
         return;
     }
-    way.passed.fetch_add(1, Relaxed);
-    let copies = 1 + u64::from(rng.permille(quality.duplicate_permille));
-    way.doubled.fetch_add(copies - 1, Relaxed);
+    link.forwarded.fetch_add(1, Relaxed);
+    let copies = 1 + u64::from(rng.permille(faults.duplicate_permille));
+    link.duplicated.fetch_add(copies - 1, Relaxed);
     for _ in 0..copies {
-        let delay_ms = quality.delay_ms + rng.below(quality.jitter_ms + 1);
+        let delay_ms = faults.delay_ms + rng.below(faults.jitter_ms + 1);
         if delay_ms == 0 {
             let _ = socket.send_to(datagram, to).await;
             continue;
         }
-        way.late.fetch_add(1, Relaxed);
+        link.delayed.fetch_add(1, Relaxed);
         let (socket, datagram) = (Arc::clone(socket), datagram.to_vec());
         tokio::spawn(async move {
             sleep(Duration::from_millis(delay_ms)).await;
@@ -172,40 +199,62 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::cluster::layout::Ground;
+    use crate::cluster::layout::NetworkMode;
 
-    async fn arrives(from: &UdpSocket, way: SocketAddr, to: &UdpSocket) -> Option<SocketAddr> {
-        from.send_to(b"hello", way).await.unwrap();
+    /// Sends a datagram to `address`. Returns the source address that `to` sees, or `None` if
+    /// nothing arrives.
+    async fn send_and_receive(
+        from: &UdpSocket,
+        address: SocketAddr,
+        to: &UdpSocket,
+    ) -> Option<SocketAddr> {
+        from.send_to(b"hello", address).await.unwrap();
         let mut datagram = [0; 16];
-        let came = timeout(Duration::from_millis(300), to.recv_from(&mut datagram));
-        let (length, sender) = came.await.ok()?.unwrap();
+        let receive = timeout(Duration::from_millis(300), to.recv_from(&mut datagram));
+        let (length, sender) = receive.await.ok()?.unwrap();
         assert_eq!(&datagram[..length], b"hello");
         Some(sender)
     }
 
     #[tokio::test]
-    async fn each_direction_can_be_cut_alone() {
-        let layout = Layout::new(Ground::loopback().unwrap(), 2, 0, 0);
+    async fn each_direction_can_be_blocked_independently() {
+        let layout = Layout::new(NetworkMode::loopback().unwrap(), 2, 0, 0);
         let relays = Relays::start(&layout).await.unwrap();
-        let first = UdpSocket::bind(layout.transport(0)).await.unwrap();
-        let second = UdpSocket::bind(layout.transport(1)).await.unwrap();
-        let back = arrives(&first, layout.way(0, 1), &second).await.unwrap();
-        assert_eq!(arrives(&second, back, &first).await, Some(layout.way(0, 1)));
-        let cut = Quality {
-            is_cut: true,
-            ..Quality::default()
+        let first = UdpSocket::bind(layout.transport_address(0)).await.unwrap();
+        let second = UdpSocket::bind(layout.transport_address(1)).await.unwrap();
+        let reply_address = send_and_receive(&first, layout.dial_address(0, 1), &second)
+            .await
+            .unwrap();
+        assert_eq!(
+            send_and_receive(&second, reply_address, &first).await,
+            Some(layout.dial_address(0, 1))
+        );
+        let blocked = LinkFaults {
+            is_blocked: true,
+            ..LinkFaults::default()
         };
-        relays.set(&[((0, 1), cut)]);
-        assert_eq!(arrives(&first, layout.way(0, 1), &second).await, None);
-        assert!(arrives(&second, back, &first).await.is_some());
-        let expected = Counts {
-            passed: 3,
-            lost: 1,
-            ..Counts::default()
+        relays.set_faults(&[((0, 1), blocked)]);
+        assert_eq!(
+            send_and_receive(&first, layout.dial_address(0, 1), &second).await,
+            None
+        );
+        assert!(
+            send_and_receive(&second, reply_address, &first)
+                .await
+                .is_some()
+        );
+        let expected = PacketCounts {
+            forwarded: 3,
+            dropped: 1,
+            ..PacketCounts::default()
         };
-        assert_eq!(relays.counts(), expected);
-        relays.set(&[((1, 0), cut)]);
-        assert!(arrives(&first, layout.way(0, 1), &second).await.is_some());
-        assert_eq!(arrives(&second, back, &first).await, None);
+        assert_eq!(relays.packet_counts(), expected);
+        relays.set_faults(&[((1, 0), blocked)]);
+        assert!(
+            send_and_receive(&first, layout.dial_address(0, 1), &second)
+                .await
+                .is_some()
+        );
+        assert_eq!(send_and_receive(&second, reply_address, &first).await, None);
     }
 }

@@ -1,13 +1,13 @@
-//! Which nodes are forgotten because they have been down for long.
+//! Autoclean: selects members to remove automatically because they have been down for too long.
 
 use crate::cluster::member::{Liveness, Member};
 use crate::cluster::rules::leave::{VoterHealth, majority};
 use crate::ids::{NodeId, Timestamp};
 
-/// A core tier below this size is never shrunk by itself.
-const MIN_CORES_LEFT: usize = 3;
+/// Autoclean never removes a voter unless this many live voters remain.
+const MIN_REMAINING_CORES: usize = 3;
 
-/// How long a node may be down; none: for ever.
+/// How long a node of each role may be down before it is removed. `None` disables removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AutocleanPolicy {
     pub replicants_ms: Option<u64>,
@@ -21,16 +21,16 @@ impl AutocleanPolicy {
     };
 }
 
-/// The nodes to remove now, in order of their ids. Cores go one at a time, and
-/// only if the rest keeps a live majority of at least three.
-pub fn to_forget<'a>(
+/// Returns the nodes to remove now, in the order of `members`. At most one of them is a core, and a
+/// voter is included only if a live majority of at least three voters remains.
+pub fn members_to_autoclean<'a>(
     members: impl Iterator<Item = &'a Member>,
-    tier: &VoterHealth,
+    health: &VoterHealth,
     policy: AutocleanPolicy,
     now: Timestamp,
 ) -> Vec<NodeId> {
-    let mut forgotten = Vec::new();
-    let mut core_taken = false;
+    let mut removable = Vec::new();
+    let mut core_selected = false;
     for member in members {
         let Liveness::Down { since } = member.liveness else {
             continue;
@@ -39,26 +39,27 @@ pub fn to_forget<'a>(
         let is_due = |limit_ms: Option<u64>| limit_ms.is_some_and(|limit| down_for_ms >= limit);
         if !member.roles.is_core() {
             if is_due(policy.replicants_ms) {
-                forgotten.push(member.id);
+                removable.push(member.id);
             }
-        } else if is_due(policy.cores_ms) && !core_taken && can_spare(tier, member.id) {
-            core_taken = true;
-            forgotten.push(member.id);
+        } else if is_due(policy.cores_ms) && !core_selected && can_remove_core(health, member.id) {
+            core_selected = true;
+            removable.push(member.id);
         }
     }
-    forgotten
+    removable
 }
 
-fn can_spare(tier: &VoterHealth, node: NodeId) -> bool {
-    if !tier.voters.contains(&node) {
+fn can_remove_core(health: &VoterHealth, node: NodeId) -> bool {
+    if !health.voters.contains(&node) {
         return true;
     }
-    let alive = |id: &&NodeId| **id != node && tier.alive.contains(*id);
-    let left = tier.voters.len() - 1;
-    let alive_left = tier.voters.iter().filter(alive).count();
-    // Counted by those that answer: a tier of three of which one is dead
-    // has no third member to keep.
-    left >= MIN_CORES_LEFT && alive_left >= majority(left) && alive_left >= MIN_CORES_LEFT
+    let is_other_live_voter = |id: &&NodeId| **id != node && health.alive.contains(*id);
+    let remaining = health.voters.len() - 1;
+    let remaining_alive = health.voters.iter().filter(is_other_live_voter).count();
+    // The minimum applies to live voters too: three voters of which one is down are only two.
+    remaining >= MIN_REMAINING_CORES
+        && remaining_alive >= majority(remaining)
+        && remaining_alive >= MIN_REMAINING_CORES
 }
 
 #[cfg(test)]
@@ -83,7 +84,7 @@ mod tests {
         member
     }
 
-    fn tier(voters: std::ops::RangeInclusive<u64>, dead: &[u64]) -> VoterHealth {
+    fn voter_health(voters: std::ops::RangeInclusive<u64>, dead: &[u64]) -> VoterHealth {
         let voters: BTreeSet<_> = voters.map(NodeId::new).collect();
         let alive = voters
             .iter()
@@ -93,56 +94,104 @@ mod tests {
         VoterHealth { voters, alive }
     }
 
-    fn forget(
+    fn removed_ids(
         members: &[Member],
-        tier: &VoterHealth,
+        health: &VoterHealth,
         policy: AutocleanPolicy,
         now: u64,
     ) -> Vec<u64> {
-        to_forget(members.iter(), tier, policy, Timestamp::new(now))
+        members_to_autoclean(members.iter(), health, policy, Timestamp::new(now))
             .into_iter()
             .map(NodeId::get)
             .collect()
     }
 
     #[test]
-    fn replicants_by_time() {
+    fn replicant_is_removed_after_timeout() {
         let members = [
             member(1, "core@h"),
             down(8, Roles::Replicant, 1_000),
             down(9, Roles::Replicant, 2_000),
         ];
-        let tier = tier(1..=1, &[]);
-        assert_eq!(forget(&members, &tier, POLICY, 300_999), Vec::<u64>::new());
-        assert_eq!(forget(&members, &tier, POLICY, 301_000), [8]);
-        assert_eq!(forget(&members, &tier, POLICY, 302_000), [8, 9]);
-        let off = AutocleanPolicy {
+        let health = voter_health(1..=1, &[]);
+        assert_eq!(
+            removed_ids(&members, &health, POLICY, 300_999),
+            Vec::<u64>::new()
+        );
+        assert_eq!(removed_ids(&members, &health, POLICY, 301_000), [8]);
+        assert_eq!(removed_ids(&members, &health, POLICY, 302_000), [8, 9]);
+        let disabled = AutocleanPolicy {
             replicants_ms: None,
             ..POLICY
         };
-        assert!(forget(&members, &tier, off, u64::MAX).is_empty());
-        // A clock that went back makes nobody old.
-        assert!(forget(&members, &tier, POLICY, 0).is_empty());
+        assert!(removed_ids(&members, &health, disabled, u64::MAX).is_empty());
+        // A clock that has gone backwards removes no member.
+        assert!(removed_ids(&members, &health, POLICY, 0).is_empty());
     }
 
     #[test]
-    fn cores_only_while_three_live_ones_remain() {
-        let dead = |ids: &[u64]| -> Vec<Member> {
+    fn core_is_removed_only_if_three_live_voters_remain() {
+        let down_cores = |ids: &[u64]| -> Vec<Member> {
             ids.iter().map(|id| down(*id, Roles::Core, 0)).collect()
         };
-        let late = 86_400_000;
-        assert!(forget(&dead(&[3]), &tier(1..=3, &[3]), POLICY, late).is_empty());
-        assert_eq!(forget(&dead(&[4]), &tier(1..=4, &[4]), POLICY, late), [4]);
+        let deadline = 86_400_000;
+        assert!(
+            removed_ids(
+                &down_cores(&[3]),
+                &voter_health(1..=3, &[3]),
+                POLICY,
+                deadline
+            )
+            .is_empty()
+        );
         assert_eq!(
-            forget(&dead(&[4, 5]), &tier(1..=5, &[4, 5]), POLICY, late),
+            removed_ids(
+                &down_cores(&[4]),
+                &voter_health(1..=4, &[4]),
+                POLICY,
+                deadline
+            ),
             [4]
         );
-        assert!(forget(&dead(&[3, 4, 5]), &tier(1..=5, &[3, 4, 5]), POLICY, late).is_empty());
-        assert!(forget(&dead(&[4]), &tier(1..=4, &[4]), POLICY, late - 1).is_empty());
+        assert_eq!(
+            removed_ids(
+                &down_cores(&[4, 5]),
+                &voter_health(1..=5, &[4, 5]),
+                POLICY,
+                deadline
+            ),
+            [4]
+        );
+        assert!(
+            removed_ids(
+                &down_cores(&[3, 4, 5]),
+                &voter_health(1..=5, &[3, 4, 5]),
+                POLICY,
+                deadline
+            )
+            .is_empty()
+        );
+        assert!(
+            removed_ids(
+                &down_cores(&[4]),
+                &voter_health(1..=4, &[4]),
+                POLICY,
+                deadline - 1
+            )
+            .is_empty()
+        );
         let default = AutocleanPolicy {
             cores_ms: None,
             ..POLICY
         };
-        assert!(forget(&dead(&[4]), &tier(1..=4, &[4]), default, late).is_empty());
+        assert!(
+            removed_ids(
+                &down_cores(&[4]),
+                &voter_health(1..=4, &[4]),
+                default,
+                deadline
+            )
+            .is_empty()
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Who may become a member, and why not.
+//! Rules for admitting a node to the member table: identity and name conflicts, and size limits.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -8,63 +8,64 @@ use crate::cluster::node_name::NodeName;
 use crate::ids::{NodeId, Timestamp};
 use crate::limits::{MAX_CORES, MAX_MEMBERS};
 
-/// How long a replicant that is down keeps its name: longer than a restart takes, or two of the same
-/// name would replace each other.
-const RESTART_MS: u64 = 10_000;
-/// The same for one that was admitted and has never been up.
-const ARRIVAL_MS: u64 = 60_000;
+/// How long a replicant that is down keeps its name. Must be longer than a restart takes, or two
+/// nodes with the same name would keep replacing each other.
+const RESTART_GRACE_MS: u64 = 10_000;
+/// How long a replicant that was admitted but has never been up keeps its name.
+const FIRST_START_GRACE_MS: u64 = 60_000;
 
+/// Why a node may not join. The messages are shown to operators.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum JoinRefusal {
-    #[error(
-        "node {node} was removed from this cluster; join again, and it is admitted as a new node"
-    )]
-    Entombed { node: NodeId },
+    #[error("node {node} was removed from this cluster; join again to be admitted as a new node")]
+    Removed { node: NodeId },
     #[error(
         "the name {name} belongs to node {holder}; choose another, or force the old node to leave"
     )]
     NameTaken { name: NodeName, holder: NodeId },
     #[error(
         "node {node} is leaving the cluster; wait until it has left, \
-         then join again, and it is admitted as a new node"
+then join again to be admitted as a new node"
     )]
     Retiring { node: NodeId },
-    #[error("node {node} is a member under the name {name}, which cannot change")]
+    #[error("node {node} is already a member named {name}; its name cannot change")]
     NameChanged { node: NodeId, name: NodeName },
-    #[error("node {node} is a member with the roles {roles}; it must leave before it takes others")]
+    #[error(
+        "node {node} is already a member with roles {roles}; it must leave before changing roles"
+    )]
     RolesChanged { node: NodeId, roles: Roles },
-    #[error("node {node} is a member, and was admitted with another key")]
-    OtherKey { node: NodeId },
-    #[error("its addresses or its version are too long")]
+    #[error("node {node} is already a member and was admitted with a different key")]
+    KeyMismatch { node: NodeId },
+    #[error("the node's addresses or version exceed the size limits")]
     AttributesTooLong,
-    #[error("the cluster has {limit} members, which is the most it can have")]
+    #[error("the cluster has reached its limit of {limit} members")]
     Full { limit: u64 },
     #[error(
-        "the cluster has {limit} cores, which is the most it can have; \
-         let the node join as a replicant, or let a core leave first"
+        "the cluster has reached its limit of {limit} cores; \
+join the node as a replicant, or remove a core first"
     )]
     TooManyCores { limit: u64 },
-    #[error(
-        "node {node} has its id from an older version; let it begin with an empty data directory"
-    )]
-    OldId { node: NodeId },
+    #[error("node {node} has an ID from an older version; start it with an empty data directory")]
+    LegacyId { node: NodeId },
 }
 
-/// Whether `candidate` may join, and whom it replaces: a replicant that is down and has its name,
-/// since replicants may lose their disks. A member that joins again with the same name,
-/// roles and key is let through: joining is idempotent, until it is to leave.
+/// Checks whether `candidate` may join, and returns the member that it replaces, if any.
+///
+/// Replicants may lose their disks, so a new replicant replaces one of the same name that has been
+/// down long enough. Joining is idempotent: a member may join again with the same name, roles and
+/// key, unless it is leaving.
 pub fn check_join<'a>(
     members: impl Iterator<Item = &'a Member>,
-    entombed: bool,
+    was_removed: bool,
     candidate: &Candidate,
     now: Timestamp,
 ) -> Result<Option<NodeId>, JoinRefusal> {
     let node = candidate.id;
-    if entombed {
-        return Err(JoinRefusal::Entombed { node });
+    if was_removed {
+        return Err(JoinRefusal::Removed { node });
     }
-    if !node.is_member() {
-        return Err(JoinRefusal::OldId { node });
+    if !node.is_real_node() {
+        return Err(JoinRefusal::LegacyId { node });
     }
     if !candidate.is_within_limits() {
         return Err(JoinRefusal::AttributesTooLong);
@@ -81,7 +82,7 @@ pub fn check_join<'a>(
                 return Err(JoinRefusal::Retiring { node });
             }
             check_unchanged(member, candidate)?;
-        } else if member.name == candidate.name && is_replaced(member, candidate, now) {
+        } else if member.name == candidate.name && can_replace(member, candidate, now) {
             replaced = Some(member.id);
             count -= 1;
         } else if member.name == candidate.name {
@@ -105,22 +106,22 @@ pub fn check_join<'a>(
     Ok(replaced)
 }
 
-fn is_replaced(member: &Member, candidate: &Candidate, now: Timestamp) -> bool {
+fn can_replace(member: &Member, candidate: &Candidate, now: Timestamp) -> bool {
     let Liveness::Down { since } = member.liveness else {
         return false;
     };
-    let keeps_it_ms = match member.incarnation.get() {
-        0 => ARRIVAL_MS,
-        _ => RESTART_MS,
+    let grace_ms = match member.incarnation.get() {
+        0 => FIRST_START_GRACE_MS,
+        _ => RESTART_GRACE_MS,
     };
     let are_replicants = !member.roles.is_core() && !candidate.roles.is_core();
-    are_replicants && now.millis_since(since) > keeps_it_ms
+    are_replicants && now.millis_since(since) > grace_ms
 }
 
 fn check_unchanged(member: &Member, candidate: &Candidate) -> Result<(), JoinRefusal> {
     let node = member.id;
     if member.key != candidate.key {
-        return Err(JoinRefusal::OtherKey { node });
+        return Err(JoinRefusal::KeyMismatch { node });
     }
     if member.name != candidate.name {
         let name = member.name.clone();
@@ -142,20 +143,22 @@ mod tests {
     const NOW: Timestamp = Timestamp::new(1_000);
 
     #[test]
-    fn the_reasons() {
+    fn conflicting_or_oversized_candidates_are_refused() {
         let members = [member(1, "core1@h"), member(2, "core2@h")];
-        let check =
-            |entombed, candidate: &Candidate| check_join(members.iter(), entombed, candidate, NOW);
-        let refused = |candidate: &Candidate| check(false, candidate).map_err(|e| e.to_string());
+        let check = |was_removed, candidate: &Candidate| {
+            check_join(members.iter(), was_removed, candidate, NOW)
+        };
+        let check_message =
+            |candidate: &Candidate| check(false, candidate).map_err(|e| e.to_string());
 
         assert_eq!(check(false, &candidate(3, "core3@h")), Ok(None));
         assert_eq!(check(false, &candidate(2, "core2@h")), Ok(None));
         assert!(matches!(
             check(true, &candidate(3, "core3@h")),
-            Err(JoinRefusal::Entombed { .. })
+            Err(JoinRefusal::Removed { .. })
         ));
         assert_eq!(
-            refused(&candidate(3, "core2@h")),
+            check_message(&candidate(3, "core2@h")),
             Err("the name core2@h belongs to node 0000000000000002; choose another, or force the old node to leave".into())
         );
         assert!(matches!(
@@ -176,43 +179,46 @@ mod tests {
         let node = NodeId::new(2);
         assert_eq!(
             check(false, &other_key),
-            Err(JoinRefusal::OtherKey { node })
+            Err(JoinRefusal::KeyMismatch { node })
         );
-        let mut chatty = candidate(3, "core3@h");
-        chatty.version = "v".repeat(65);
-        assert_eq!(check(false, &chatty), Err(JoinRefusal::AttributesTooLong));
+        let mut long_version = candidate(3, "core3@h");
+        long_version.version = "v".repeat(65);
+        assert_eq!(
+            check(false, &long_version),
+            Err(JoinRefusal::AttributesTooLong)
+        );
     }
 
     #[test]
-    fn a_replicant_that_has_lost_its_disk_replaces_itself() {
+    fn replicant_replaces_down_member_of_the_same_name() {
         let mut members = [member(1, "core1@h"), member(2, "rep@h")];
         members[1].roles = Roles::Replicant;
-        let mut new = candidate(3, "rep@h");
-        new.roles = Roles::Replicant;
-        let refused = |holder| {
-            let name = new.name.clone();
+        let mut newcomer = candidate(3, "rep@h");
+        newcomer.roles = Roles::Replicant;
+        let name_taken = |holder| {
+            let name = newcomer.name.clone();
             let holder = NodeId::new(holder);
             Err(JoinRefusal::NameTaken { name, holder })
         };
         let check = |members: &[Member], now: u64| {
-            check_join(members.iter(), false, &new, Timestamp::new(now))
+            check_join(members.iter(), false, &newcomer, Timestamp::new(now))
         };
-        assert_eq!(check(&members, 0), refused(2));
+        assert_eq!(check(&members, 0), name_taken(2));
         let since = Timestamp::new(1_000);
         members[1].liveness = Liveness::Down { since };
-        assert_eq!(check(&members, 11_000), refused(2));
+        assert_eq!(check(&members, 11_000), name_taken(2));
         assert_eq!(check(&members, 11_001), Ok(Some(NodeId::new(2))));
-        // It may be on its way.
+        // A member that has never been up may still be starting, so it gets longer.
         members[1].incarnation = Incarnation::new(0);
-        assert_eq!(check(&members, 61_000), refused(2));
+        assert_eq!(check(&members, 61_000), name_taken(2));
         assert_eq!(check(&members, 61_001), Ok(Some(NodeId::new(2))));
-        // What a core has promised does not go by itself.
+        // A core holds Raft state and is never replaced automatically.
         members[1].roles = Roles::Both;
-        assert_eq!(check(&members, 61_001), refused(2));
+        assert_eq!(check(&members, 61_001), name_taken(2));
     }
 
     #[test]
-    fn who_is_leaving_does_not_join_again() {
+    fn leaving_member_cannot_rejoin() {
         let mut members = [member(1, "core1@h"), member(2, "core2@h")];
         members[1].retiring = true;
         let check = |candidate: &Candidate| check_join(members.iter(), false, candidate, NOW);
@@ -221,9 +227,9 @@ mod tests {
         assert_eq!(
             refusal.to_string(),
             "node 0000000000000002 is leaving the cluster; wait until it has left, \
-             then join again, and it is admitted as a new node"
+then join again to be admitted as a new node"
         );
-        // Under whatever name: no other advice would help it.
+        // `Retiring` takes precedence over `NameChanged`, whose advice would not help.
         for name in ["core2@h", "other@h"] {
             assert_eq!(check(&candidate(2, name)), Err(refusal.clone()));
         }
@@ -235,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cluster_takes_back_its_members_only() {
+    fn full_cluster_admits_only_existing_members() {
         let members: Vec<_> = (1..=MAX_MEMBERS as u64)
             .map(|id| Member {
                 roles: Roles::Replicant,
@@ -244,9 +250,9 @@ mod tests {
             })
             .collect();
         let check = |candidate: &Candidate| check_join(members.iter(), false, candidate, NOW);
-        let mut known = candidate(7, "n7@h");
-        known.roles = Roles::Replicant;
-        assert_eq!(check(&known), Ok(None));
+        let mut existing = candidate(7, "n7@h");
+        existing.roles = Roles::Replicant;
+        assert_eq!(check(&existing), Ok(None));
         assert!(matches!(
             check(&candidate(MAX_MEMBERS as u64 + 1, "new@h")),
             Err(JoinRefusal::Full { .. })
@@ -254,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_core_tier_has_a_bound_of_its_own() {
+    fn core_count_has_its_own_limit() {
         let mut members: Vec<_> = (1..=MAX_CORES as u64)
             .map(|id| member(id, &format!("n{id}@h")))
             .collect();
@@ -263,13 +269,13 @@ mod tests {
         };
         let limit = MAX_CORES as u64;
         let too_many = Err(JoinRefusal::TooManyCores { limit });
-        let mut new = candidate(limit + 1, "new@h");
-        assert_eq!(check(&members, &new), too_many);
-        new.roles = Roles::Both;
-        assert_eq!(check(&members, &new), too_many);
-        new.roles = Roles::Replicant;
-        assert_eq!(check(&members, &new), Ok(None));
-        // Who is a core already comes back.
+        let mut newcomer = candidate(limit + 1, "new@h");
+        assert_eq!(check(&members, &newcomer), too_many);
+        newcomer.roles = Roles::Both;
+        assert_eq!(check(&members, &newcomer), too_many);
+        newcomer.roles = Roles::Replicant;
+        assert_eq!(check(&members, &newcomer), Ok(None));
+        // An existing core can still rejoin.
         assert_eq!(check(&members, &candidate(limit, "n15@h")), Ok(None));
         members[4].roles = Roles::Replicant;
         assert_eq!(check(&members, &candidate(limit + 1, "new@h")), Ok(None));

@@ -1,22 +1,24 @@
-//! When a core may leave or be forced out without losing the quorum.
+//! Rules for when a node may leave or be forcibly removed without the Raft group losing its quorum.
 
 use std::collections::BTreeSet;
 
 use crate::ids::NodeId;
 
-/// The voters of the Raft group, and which of them answer.
+/// The voters of the Raft group, and the nodes that are currently responding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VoterHealth {
     pub voters: BTreeSet<NodeId>,
     pub alive: BTreeSet<NodeId>,
 }
 
+/// Why a node may not be removed. The messages are shown to operators.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaveRefusal {
-    #[error("it is the last core; leaving would lose the cluster's state")]
+    #[error("this is the last core; removing it would lose the cluster state")]
     LastCore,
     #[error(
-        "{alive} of {voters} cores answer and {needed} are needed; nothing can be decided until more return"
+        "no quorum: {alive} of {voters} cores are responding and {needed} are needed; \
+bring more cores back"
     )]
     NoQuorum {
         alive: usize,
@@ -24,15 +26,17 @@ pub enum LeaveRefusal {
         needed: usize,
     },
     #[error(
-        "without it {alive} of {voters} cores would answer and {needed} are needed; \
-         bring a core back, or add one, first"
+        "without this node, {alive} of {voters} cores would be responding and {needed} are needed; \
+bring a core back or add one first"
     )]
     WouldLoseQuorum {
         alive: usize,
         voters: usize,
         needed: usize,
     },
-    #[error("the node answers; ask it to leave instead, so that it hands over what it holds")]
+    #[error(
+        "the node is still responding; ask it to leave instead, so that it can hand over its state"
+    )]
     StillAlive,
 }
 
@@ -42,7 +46,7 @@ impl VoterHealth {
     }
 
     fn without(&self, node: NodeId) -> Self {
-        let keep = |nodes: &BTreeSet<NodeId>| {
+        let filtered = |nodes: &BTreeSet<NodeId>| {
             nodes
                 .iter()
                 .copied()
@@ -50,41 +54,41 @@ impl VoterHealth {
                 .collect()
         };
         Self {
-            voters: keep(&self.voters),
-            alive: keep(&self.alive),
+            voters: filtered(&self.voters),
+            alive: filtered(&self.alive),
         }
     }
 }
 
-/// Whether a live node may leave of its own will. A node that is no voter
-/// (replicant, learner) always may, if the leave can be decided.
-pub fn check_leave(tier: &VoterHealth, node: NodeId) -> Result<(), LeaveRefusal> {
-    check_quorum(tier)?;
-    if tier.voters.contains(&node) {
-        check_remaining(&tier.without(node))?;
+/// Checks whether a live node may leave voluntarily. A non-voter (replicant or learner) may leave
+/// whenever there is a quorum to commit its removal.
+pub fn check_leave(health: &VoterHealth, node: NodeId) -> Result<(), LeaveRefusal> {
+    check_quorum(health)?;
+    if health.voters.contains(&node) {
+        check_remaining(&health.without(node))?;
     }
     Ok(())
 }
 
-/// Whether a node that is gone may be removed by the others. `answers` says
-/// whether it was heard of within its lease.
+/// Checks whether an unreachable node may be forcibly removed. `is_responding` is whether it has
+/// been heard from within its lease.
 pub fn check_force_leave(
-    tier: &VoterHealth,
+    health: &VoterHealth,
     node: NodeId,
-    answers: bool,
+    is_responding: bool,
 ) -> Result<(), LeaveRefusal> {
-    if answers {
+    if is_responding {
         return Err(LeaveRefusal::StillAlive);
     }
-    check_quorum(tier)?;
-    if tier.voters.contains(&node) {
-        check_remaining(&tier.without(node))?;
+    check_quorum(health)?;
+    if health.voters.contains(&node) {
+        check_remaining(&health.without(node))?;
     }
     Ok(())
 }
 
-fn check_quorum(tier: &VoterHealth) -> Result<(), LeaveRefusal> {
-    let (alive, voters) = (tier.alive_voters(), tier.voters.len());
+fn check_quorum(health: &VoterHealth) -> Result<(), LeaveRefusal> {
+    let (alive, voters) = (health.alive_voters(), health.voters.len());
     let needed = majority(voters);
     if alive < needed {
         return Err(LeaveRefusal::NoQuorum {
@@ -96,8 +100,8 @@ fn check_quorum(tier: &VoterHealth) -> Result<(), LeaveRefusal> {
     Ok(())
 }
 
-fn check_remaining(rest: &VoterHealth) -> Result<(), LeaveRefusal> {
-    let (alive, voters) = (rest.alive_voters(), rest.voters.len());
+fn check_remaining(remaining: &VoterHealth) -> Result<(), LeaveRefusal> {
+    let (alive, voters) = (remaining.alive_voters(), remaining.voters.len());
     let needed = majority(voters);
     if voters == 0 {
         return Err(LeaveRefusal::LastCore);
@@ -120,7 +124,7 @@ pub(super) const fn majority(voters: usize) -> usize {
 mod tests {
     use super::*;
 
-    fn tier(voters: u64, dead: &[u64]) -> VoterHealth {
+    fn voter_health(voters: u64, dead: &[u64]) -> VoterHealth {
         let voters: BTreeSet<_> = (1..=voters).map(NodeId::new).collect();
         let alive = voters
             .iter()
@@ -131,16 +135,16 @@ mod tests {
     }
 
     #[test]
-    fn leaving() {
+    fn leave_must_preserve_quorum() {
         let node = NodeId::new;
-        assert_eq!(check_leave(&tier(3, &[]), node(1)), Ok(()));
-        assert_eq!(check_leave(&tier(2, &[]), node(1)), Ok(()));
+        assert_eq!(check_leave(&voter_health(3, &[]), node(1)), Ok(()));
+        assert_eq!(check_leave(&voter_health(2, &[]), node(1)), Ok(()));
         assert_eq!(
-            check_leave(&tier(1, &[]), node(1)),
+            check_leave(&voter_health(1, &[]), node(1)),
             Err(LeaveRefusal::LastCore)
         );
         assert_eq!(
-            check_leave(&tier(3, &[3]), node(1)),
+            check_leave(&voter_health(3, &[3]), node(1)),
             Err(LeaveRefusal::WouldLoseQuorum {
                 alive: 1,
                 voters: 2,
@@ -148,30 +152,39 @@ mod tests {
             })
         );
         assert_eq!(
-            check_leave(&tier(3, &[2, 3]), node(1)),
+            check_leave(&voter_health(3, &[2, 3]), node(1)),
             Err(LeaveRefusal::NoQuorum {
                 alive: 1,
                 voters: 3,
                 needed: 2
             })
         );
-        // A replicant is no voter: it may go whenever that can be decided.
-        assert_eq!(check_leave(&tier(1, &[]), node(9)), Ok(()));
-        assert!(check_leave(&tier(3, &[2, 3]), node(9)).is_err());
+        // A replicant is not a voter, so it may leave whenever there is a quorum.
+        assert_eq!(check_leave(&voter_health(1, &[]), node(9)), Ok(()));
+        assert!(check_leave(&voter_health(3, &[2, 3]), node(9)).is_err());
     }
 
     #[test]
-    fn forcing_out() {
+    fn force_leave_requires_dead_node_and_quorum() {
         let node = NodeId::new;
-        assert_eq!(check_force_leave(&tier(3, &[3]), node(3), false), Ok(()));
         assert_eq!(
-            check_force_leave(&tier(3, &[]), node(3), true),
+            check_force_leave(&voter_health(3, &[3]), node(3), false),
+            Ok(())
+        );
+        assert_eq!(
+            check_force_leave(&voter_health(3, &[]), node(3), true),
             Err(LeaveRefusal::StillAlive)
         );
-        assert!(check_force_leave(&tier(3, &[2, 3]), node(3), false).is_err());
-        assert_eq!(check_force_leave(&tier(5, &[4, 5]), node(5), false), Ok(()));
-        // A live replicant is asked, a dead one is forced.
-        assert!(check_force_leave(&tier(3, &[]), node(9), true).is_err());
-        assert_eq!(check_force_leave(&tier(3, &[]), node(9), false), Ok(()));
+        assert!(check_force_leave(&voter_health(3, &[2, 3]), node(3), false).is_err());
+        assert_eq!(
+            check_force_leave(&voter_health(5, &[4, 5]), node(5), false),
+            Ok(())
+        );
+        // A replicant, too, can be forced out only if it is not responding.
+        assert!(check_force_leave(&voter_health(3, &[]), node(9), true).is_err());
+        assert_eq!(
+            check_force_leave(&voter_health(3, &[]), node(9), false),
+            Ok(())
+        );
     }
 }

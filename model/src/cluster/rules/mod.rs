@@ -1,23 +1,31 @@
-//! Decisions about members, tokens and claims, as functions of what is known.
-//! `apply` uses those that every replica must take alike; the control plane asks
-//! the others before it proposes anything, and some of these too.
+//! Membership and ownership rules, as pure functions.
+//!
+//! The state machine calls those that every replica must evaluate identically. Cores call the
+//! others, and some of the same, before proposing a command.
+//!
+//! - `bootstrap`: how new cores agree on which of them creates the cluster.
+//! - `join`, `token`, `slot`: admitting a node and assigning its election slot.
+//! - `leave`, `autoclean`: removing a node without losing the quorum.
+//! - `reconcile`: moving the Raft voters and learners towards the member table.
+//! - `claim`: ownership of client IDs.
+//! - `permissions`: which commands a replicant may propose.
 
 mod autoclean;
+mod bootstrap;
 mod claim;
-mod forming;
 mod join;
 mod leave;
-mod proposing;
+mod permissions;
+mod reconcile;
 mod slot;
-mod tier;
 mod token;
 
-pub use autoclean::{AutocleanPolicy, to_forget};
+pub use autoclean::{AutocleanPolicy, members_to_autoclean};
+pub use bootstrap::{BootstrapAction, BootstrapState, ProbeRound, WaitReason, may_promise};
 pub use claim::{ClaimRefusal, check_claim, check_release, is_fenced};
-pub use forming::{BootstrapAction, BootstrapState, ProbeRound, WaitReason, may_promise};
 pub use join::{JoinRefusal, check_join};
 pub use leave::{LeaveRefusal, VoterHealth, check_force_leave, check_leave};
-pub use proposing::may_replicant_propose;
-pub(crate) use slot::{lowest_free_slot, misplaced};
-pub use tier::{RaftMembership, ReconcileStep, next_step};
+pub use permissions::may_replicant_propose;
+pub use reconcile::{RaftMembership, ReconcileStep, next_step};
+pub(crate) use slot::{find_invalid_slot, lowest_free_slot};
 pub use token::{TokenRefusal, check_token};

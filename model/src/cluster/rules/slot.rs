@@ -1,26 +1,30 @@
-//! Who has which election slot: every core one of its own, nobody else any.
+//! Assignment of election slots, which stagger the times at which cores start Raft elections.
+//!
+//! Invariant: every core has a unique slot below `MAX_CORES`, and other nodes have none.
 
 use std::collections::BTreeSet;
 
 use crate::cluster::member::Member;
 use crate::limits::MAX_CORES;
 
-/// The slot of a core that joins. There are as many slots as there may be
-/// cores, so that one is free as long as another core may join.
+/// The slot for a joining core. There are `MAX_CORES` slots, so one is free whenever another core
+/// may join.
 pub(crate) fn lowest_free_slot<'a>(members: impl Iterator<Item = &'a Member>) -> u32 {
-    let taken: BTreeSet<u32> = members.filter_map(|member| member.election_slot).collect();
+    let used: BTreeSet<u32> = members.filter_map(|member| member.election_slot).collect();
     let mut free = 0;
-    while taken.contains(&free) {
+    while used.contains(&free) {
         free += 1;
     }
     free
 }
 
-/// The first member whose slot is not as it must be.
-pub(crate) fn misplaced<'a>(mut members: impl Iterator<Item = &'a Member>) -> Option<&'a Member> {
-    let mut taken = BTreeSet::new();
+/// Returns the first member whose slot is missing, duplicated, out of range or held by a non-core.
+pub(crate) fn find_invalid_slot<'a>(
+    mut members: impl Iterator<Item = &'a Member>,
+) -> Option<&'a Member> {
+    let mut used = BTreeSet::new();
     members.find(|member| match member.election_slot {
-        Some(slot) => !member.roles.is_core() || slot as usize >= MAX_CORES || !taken.insert(slot),
+        Some(slot) => !member.roles.is_core() || slot as usize >= MAX_CORES || !used.insert(slot),
         None => member.roles.is_core(),
     })
 }
@@ -41,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_gap_is_filled() {
+    fn lowest_free_slot_fills_gaps() {
         for (slots, free) in [
             (vec![], 0),
             (vec![Some(0), Some(1)], 2),
@@ -53,20 +57,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_misplaced() {
-        let found = |members: &[Member]| misplaced(members.iter()).map(|member| member.id.get());
+    fn invalid_slots_are_detected() {
+        let offender =
+            |members: &[Member]| find_invalid_slot(members.iter()).map(|member| member.id.get());
         let last = MAX_CORES as u32 - 1;
-        assert_eq!(found(&with_slots(&[Some(last), Some(0)])), None);
-        assert_eq!(found(&with_slots(&[Some(0), Some(last + 1)])), Some(2));
-        assert_eq!(found(&with_slots(&[Some(0), None])), Some(2));
-        assert_eq!(found(&with_slots(&[Some(1), Some(0), Some(1)])), Some(3));
+        assert_eq!(offender(&with_slots(&[Some(last), Some(0)])), None);
+        assert_eq!(offender(&with_slots(&[Some(0), Some(last + 1)])), Some(2));
+        assert_eq!(offender(&with_slots(&[Some(0), None])), Some(2));
+        assert_eq!(offender(&with_slots(&[Some(1), Some(0), Some(1)])), Some(3));
 
         let mut members = with_slots(&[Some(0), None]);
         members[1].roles = Roles::Replicant;
-        assert_eq!(found(&members), None);
+        assert_eq!(offender(&members), None);
         members[1].election_slot = Some(1);
-        assert_eq!(found(&members), Some(2));
+        assert_eq!(offender(&members), Some(2));
         members[1].roles = Roles::Both;
-        assert_eq!(found(&members), None);
+        assert_eq!(offender(&members), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Whom a join token admits, and why not.
+//! Validation of a join token against the joining node's roles, the time and previous use.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -7,22 +7,25 @@ use crate::cluster::member::Roles;
 use crate::cluster::token::{Token, TokenRole};
 use crate::ids::{NodeId, Timestamp};
 
+/// Why a join token was rejected. The messages are shown to operators.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum TokenRefusal {
     #[error(
-        "the cluster has no such token: it was revoked, or expired, or is of another cluster; \
-         create a new one"
+        "the cluster has no such token: it was revoked, has expired or belongs to another cluster; \
+create a new one"
     )]
     Unknown,
-    #[error("the token is for the role {role} and the node has {roles}; create one for that role")]
+    #[error("the token is for the role {role} but the node has {roles}; create one for that role")]
     WrongRole { role: TokenRole, roles: Roles },
     #[error("the token expired at {}; create a new one", .at.rfc3339())]
     Expired { at: Timestamp },
-    #[error("the token has admitted node {by} and a core's token works once; create a new one")]
+    #[error(
+        "the token was already used by node {by} and core tokens are single-use; create a new one"
+    )]
     Used { by: NodeId },
 }
 
-/// Whether the token lets the candidate, which is no member yet, in at that time.
+/// Checks whether `token` admits `candidate`, which is not currently a member, at time `now`.
 pub fn check_token(
     token: Option<&Token>,
     candidate: &Candidate,
@@ -39,7 +42,8 @@ pub fn check_token(
         return Err(TokenRefusal::Expired { at });
     }
     match token.used_by {
-        // The candidate itself was a member by it; what became of that says more.
+        // If the candidate itself used the token, it has since been removed; the join check reports
+        // that more helpfully.
         Some(by) if by != candidate.id => Err(TokenRefusal::Used { by }),
         _ => Ok(()),
     }
@@ -64,50 +68,56 @@ mod tests {
     }
 
     #[test]
-    fn by_role_time_and_use() {
+    fn token_is_checked_for_role_expiry_and_reuse() {
         let (core, replicant) = (TokenRole::Core, TokenRole::Replicant);
-        let (open, used) = (token(core, None), token(core, Some(5)));
-        let many = token(replicant, None);
-        let (in_time, late) = (Timestamp::new(EXPIRES.get() - 1), EXPIRES);
-        let wrong = |role, roles| Err(TokenRefusal::WrongRole { role, roles });
+        let (unused, used) = (token(core, None), token(core, Some(5)));
+        let reusable = token(replicant, None);
+        let (before_expiry, at_expiry) = (Timestamp::new(EXPIRES.get() - 1), EXPIRES);
+        let wrong_role = |role, roles| Err(TokenRefusal::WrongRole { role, roles });
         let expired = || Err(TokenRefusal::Expired { at: EXPIRES });
-        let by_another = || {
+        let already_used = || {
             let by = NodeId::new(5);
             Err(TokenRefusal::Used { by })
         };
-        // Token, candidate's id and roles, time.
+        // Columns: token, candidate ID, candidate roles, time, expected result.
         let table = [
-            (None, 5, Roles::Core, in_time, Err(TokenRefusal::Unknown)),
-            (Some(&open), 5, Roles::Core, in_time, Ok(())),
-            (Some(&open), 5, Roles::Both, in_time, Ok(())),
             (
-                Some(&open),
-                5,
-                Roles::Replicant,
-                late,
-                wrong(core, Roles::Replicant),
-            ),
-            (Some(&many), 5, Roles::Replicant, in_time, Ok(())),
-            (
-                Some(&many),
+                None,
                 5,
                 Roles::Core,
-                in_time,
-                wrong(replicant, Roles::Core),
+                before_expiry,
+                Err(TokenRefusal::Unknown),
+            ),
+            (Some(&unused), 5, Roles::Core, before_expiry, Ok(())),
+            (Some(&unused), 5, Roles::Both, before_expiry, Ok(())),
+            (
+                Some(&unused),
+                5,
+                Roles::Replicant,
+                at_expiry,
+                wrong_role(core, Roles::Replicant),
+            ),
+            (Some(&reusable), 5, Roles::Replicant, before_expiry, Ok(())),
+            (
+                Some(&reusable),
+                5,
+                Roles::Core,
+                before_expiry,
+                wrong_role(replicant, Roles::Core),
             ),
             (
-                Some(&many),
+                Some(&reusable),
                 5,
                 Roles::Both,
-                in_time,
-                wrong(replicant, Roles::Both),
+                before_expiry,
+                wrong_role(replicant, Roles::Both),
             ),
-            (Some(&many), 5, Roles::Replicant, late, expired()),
-            (Some(&open), 5, Roles::Core, late, expired()),
-            (Some(&used), 6, Roles::Core, in_time, by_another()),
-            (Some(&used), 6, Roles::Core, late, expired()),
-            (Some(&used), 5, Roles::Core, in_time, Ok(())),
-            (Some(&used), 5, Roles::Core, late, expired()),
+            (Some(&reusable), 5, Roles::Replicant, at_expiry, expired()),
+            (Some(&unused), 5, Roles::Core, at_expiry, expired()),
+            (Some(&used), 6, Roles::Core, before_expiry, already_used()),
+            (Some(&used), 6, Roles::Core, at_expiry, expired()),
+            (Some(&used), 5, Roles::Core, before_expiry, Ok(())),
+            (Some(&used), 5, Roles::Core, at_expiry, expired()),
         ];
         for (row, (token, id, roles, now, expected)) in table.into_iter().enumerate() {
             let mut node = candidate(id, "n@h");
@@ -117,20 +127,20 @@ mod tests {
     }
 
     #[test]
-    fn words_for_users() {
+    fn refusal_messages_suggest_a_fix() {
         let expired = TokenRefusal::Expired { at: EXPIRES };
         assert_eq!(
             expired.to_string(),
             "the token expired at 2024-02-29T12:34:56.007Z; create a new one"
         );
-        let wrong = TokenRefusal::WrongRole {
+        let wrong_role = TokenRefusal::WrongRole {
             role: TokenRole::Replicant,
             roles: Roles::Both,
         };
         assert_eq!(
-            wrong.to_string(),
-            "the token is for the role replicant and the node has core,replicant; \
-             create one for that role"
+            wrong_role.to_string(),
+            "the token is for the role replicant but the node has core,replicant; \
+create one for that role"
         );
     }
 }

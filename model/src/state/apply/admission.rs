@@ -1,4 +1,5 @@
-//! Whether a request may be executed at all: who sends it, and in which life.
+//! Checks the sender of a request before any command runs. It must be the live, current incarnation
+//! of a member, or a newer incarnation whose first command is `MemberUp`.
 
 use crate::ids::NodeId;
 use crate::state::ClusterState;
@@ -12,37 +13,45 @@ impl ClusterState {
             return admit_before_forming(request);
         }
         if self.core.rows.tombstones.contains(&node) {
-            return Err(RequestRejection::Entombed { node });
+            return Err(RequestRejection::Removed { node });
         }
-        self.admit_life(node, request)
+        self.check_incarnation(node, request)
     }
 
-    fn admit_life(&self, node: NodeId, request: &Request) -> Result<(), RequestRejection> {
+    fn check_incarnation(&self, node: NodeId, request: &Request) -> Result<(), RequestRejection> {
         let Some(member) = self.view.member(node) else {
             return Err(RequestRejection::UnknownNode { node });
         };
-        let found = request.origin.incarnation;
+        let sender_incarnation = request.origin.incarnation;
         let current = member.incarnation;
-        match found.cmp(&current) {
+        match sender_incarnation.cmp(&current) {
             std::cmp::Ordering::Less => Err(RequestRejection::OldIncarnation {
                 node,
-                found,
+                found: sender_incarnation,
                 current,
             }),
             std::cmp::Ordering::Equal if member.is_up() => Ok(()),
             std::cmp::Ordering::Equal => Err(RequestRejection::Down {
                 node,
-                incarnation: found,
+                incarnation: sender_incarnation,
             }),
             std::cmp::Ordering::Greater => match request.commands.first() {
-                Some(Command::MemberUp { incarnation, .. }) if *incarnation == found => Ok(()),
-                _ => Err(RequestRejection::NotAnnounced { node, found }),
+                Some(Command::MemberUp { incarnation, .. })
+                    if *incarnation == sender_incarnation =>
+                {
+                    Ok(())
+                }
+                _ => Err(RequestRejection::NotRegistered {
+                    node,
+                    found: sender_incarnation,
+                }),
             },
         }
     }
 }
 
-/// Before there is a cluster nobody is a member, and one command makes sense.
+/// Before the cluster exists there are no members, so only a request that starts with `Form` is
+/// admitted.
 fn admit_before_forming(request: &Request) -> Result<(), RequestRejection> {
     match request.commands.first() {
         Some(Command::Form { .. }) => Ok(()),

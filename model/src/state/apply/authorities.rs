@@ -1,4 +1,5 @@
-//! Certificate authorities: one, or two while the newer takes over.
+//! Command handlers that add and remove the cluster's certificate authorities. There is normally
+//! one; during a rotation both the old and the new one are trusted.
 
 use std::collections::BTreeSet;
 
@@ -6,16 +7,17 @@ use crate::cluster::authority::{CertificateAuthority, SecretKey};
 use crate::cluster::event::EventKind;
 use crate::ids::NodeId;
 use crate::limits::{MAX_AUTHORITIES, MAX_AUTHORITY_CERTIFICATE_BYTES, MAX_AUTHORITY_KEY_BYTES};
-use crate::state::apply::execute::{Decision, Execution, too_large};
+use crate::state::apply::execute::{CommandResult, Execution, too_large};
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 impl Execution<'_> {
+    /// Adds the authority with the next serial. Repeating an identical command succeeds.
     pub(in crate::state) fn add_authority(
         &mut self,
         serial: u32,
         certificate: &[u8],
         key: &SecretKey,
-    ) -> Decision {
+    ) -> CommandResult {
         if certificate.len() > MAX_AUTHORITY_CERTIFICATE_BYTES {
             let limit = MAX_AUTHORITY_CERTIFICATE_BYTES;
             return Err(too_large(CommandLimit::AuthorityCertificate, limit));
@@ -35,23 +37,25 @@ impl Execution<'_> {
             return Ok(Reply::Done);
         }
         if authorities.len() >= MAX_AUTHORITIES {
-            return Err(Rejection::RotationUnderWay);
+            return Err(Rejection::RotationInProgress);
         }
         let newest = authorities.last().map_or(0, |(newest, _)| *newest);
         if newest.checked_add(1) != Some(serial) {
             let expected = newest.saturating_add(1);
-            return Err(Rejection::AuthoritySerial { expected });
+            return Err(Rejection::WrongAuthoritySerial { expected });
         }
         authorities.insert(serial, authority);
-        self.record(EventKind::AuthorityAdded { serial });
+        self.record_event(EventKind::AuthorityAdded { serial });
         Ok(Reply::Done)
     }
 
+    /// Removes an old authority, provided that `renewed` lists every member as having a certificate
+    /// from the new one.
     pub(in crate::state) fn remove_authority(
         &mut self,
         serial: u32,
         renewed: &[NodeId],
-    ) -> Decision {
+    ) -> CommandResult {
         let authorities = &self.core.rows.authorities;
         if authorities
             .last()
@@ -64,14 +68,14 @@ impl Execution<'_> {
         }
         let renewed: BTreeSet<NodeId> = renewed.iter().copied().collect();
         let members = self.view.members();
-        let late = members
+        let not_renewed = members
             .map(|member| member.id)
             .find(|id| !renewed.contains(id));
-        if let Some(node) = late {
-            return Err(Rejection::AuthorityNeeded { node });
+        if let Some(node) = not_renewed {
+            return Err(Rejection::AuthorityInUse { node });
         }
         self.core.rows.authorities.remove(&serial);
-        self.record(EventKind::AuthorityRemoved { serial });
+        self.record_event(EventKind::AuthorityRemoved { serial });
         Ok(Reply::Done)
     }
 }

@@ -1,19 +1,19 @@
-//! Bans and cluster-wide settings: plain rows with bounds.
+//! Command handlers for bans and cluster-wide settings. Both are limited in size and number.
 
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::limits;
-use crate::state::apply::execute::{Decision, Execution, too_large};
+use crate::state::apply::execute::{CommandResult, Execution, too_large};
 use crate::state::change::Change;
 use crate::state::reply::{CommandLimit, Reply};
 
 impl Execution<'_> {
-    pub(in crate::state) fn ban(&mut self, subject: &BanSubject, ban: &Ban) -> Decision {
+    pub(in crate::state) fn ban(&mut self, subject: &BanSubject, ban: &Ban) -> CommandResult {
         if !subject.is_within_limits() || ban.reason.len() > limits::MAX_BAN_TEXT_BYTES {
             return Err(too_large(CommandLimit::BanText, limits::MAX_BAN_TEXT_BYTES));
         }
         let is_new = self.view.ban(subject).is_none();
         if is_new && self.view.ban_count() >= limits::MAX_BANS {
-            self.clear_bans_that_are_over();
+            self.remove_expired_bans();
             if self.view.ban_count() >= limits::MAX_BANS {
                 return Err(too_large(CommandLimit::Bans, limits::MAX_BANS));
             }
@@ -23,16 +23,16 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    fn clear_bans_that_are_over(&mut self) {
-        let over = self.view.bans_from(None);
-        let over = over.filter(|(_, ban)| ban.is_over(self.time));
-        let over: Vec<BanSubject> = over.map(|(subject, _)| subject.clone()).collect();
-        for subject in over {
+    fn remove_expired_bans(&mut self) {
+        let bans = self.view.bans_from(None);
+        let expired = bans.filter(|(_, ban)| ban.has_expired(self.time));
+        let expired: Vec<BanSubject> = expired.map(|(subject, _)| subject.clone()).collect();
+        for subject in expired {
             self.emit(Change::BanRemoved { subject });
         }
     }
 
-    pub(in crate::state) fn unban(&mut self, subject: &BanSubject) -> Decision {
+    pub(in crate::state) fn unban(&mut self, subject: &BanSubject) -> CommandResult {
         if self.view.ban(subject).is_some() {
             let subject = subject.clone();
             self.emit(Change::BanRemoved { subject });
@@ -40,7 +40,7 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn set_setting(&mut self, key: &str, value: &str) -> Decision {
+    pub(in crate::state) fn set_setting(&mut self, key: &str, value: &str) -> CommandResult {
         if key.len() > limits::MAX_SETTING_KEY_BYTES {
             return Err(too_large(
                 CommandLimit::SettingKey,
@@ -55,7 +55,7 @@ impl Execution<'_> {
         if is_new && self.view.setting_count() >= limits::MAX_SETTINGS {
             return Err(too_large(CommandLimit::Settings, limits::MAX_SETTINGS));
         }
-        if self.is_skewed() {
+        if self.mutant_skips_command() {
             return Ok(Reply::Done);
         }
         let (key, value) = (key.to_owned(), value.to_owned());
@@ -63,7 +63,7 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn remove_setting(&mut self, key: &str) -> Decision {
+    pub(in crate::state) fn remove_setting(&mut self, key: &str) -> CommandResult {
         if self.view.setting(key).is_some() {
             let key = key.to_owned();
             self.emit(Change::SettingRemoved { key });

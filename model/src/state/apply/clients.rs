@@ -1,48 +1,58 @@
-//! Who serves a client, and what becomes of its will.
+//! Command handlers for client ID ownership and wills.
+//!
+//! A node claims a client ID with a compare-and-swap on the current owner's epoch; the claim's
+//! revision becomes the new epoch. Wills are stored with the claim, so that another node can
+//! publish them if the owner fails.
 
 use crate::cluster::rules;
 use crate::cluster::rules::ClaimRefusal;
 use crate::ids::{Epoch, NodeId};
-use crate::limits::{MAX_HANDED_BYTES, MAX_WILL_BYTES};
+use crate::limits::{MAX_HANDOVER_BYTES, MAX_WILL_BYTES};
 use crate::mutant::Mutant;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::session::will::{StoredWill, Will};
-use crate::state::apply::execute::{Decision, Execution, too_large};
+use crate::state::apply::execute::{CommandResult, Execution, too_large};
 use crate::state::notice::Notice;
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
-/// How many wills one offer tells of.
-const MAX_OFFERED: usize = 1_000;
-/// Who has not taken them by then does not.
-const OFFERED_AGAIN_MS: u64 = 3_000;
+/// The maximum number of wills that one `OfferWills` command offers.
+const MAX_WILLS_PER_OFFER: usize = 1_000;
+/// An offered will that has not been taken after this delay becomes due again.
+const WILL_REOFFER_DELAY_MS: u64 = 3_000;
 
 impl Execution<'_> {
-    /// Of a client that leaves nothing behind, and finds nothing either. A session that is a user's
-    /// ends only with a claim that says whose it is.
+    /// Claims a client ID without a persistent session, deleting any existing session. An unexpired
+    /// session that belongs to a user is protected: only a `ClaimSession` by that user may replace
+    /// it.
     pub(in crate::state) fn claim(
         &mut self,
         client: &ClientId,
-        expected: Option<Epoch>,
+        expected_epoch: Option<Epoch>,
         will: Option<&Will>,
-    ) -> Decision {
-        let kept = self.core.rows.sessions.get(client);
+    ) -> CommandResult {
+        let session = self.core.rows.sessions.get(client);
         if client.to_group().is_some() {
-            return Err(Rejection::OtherUser);
+            return Err(Rejection::UserMismatch);
         }
-        if kept.is_some_and(|kept| kept.user.is_some() && !kept.is_over(self.time)) {
-            return Err(Rejection::OtherUser);
+        if session.is_some_and(|session| session.user.is_some() && !session.has_expired(self.time))
+        {
+            return Err(Rejection::UserMismatch);
         }
-        self.check_claim(client, expected, will, true)?;
-        self.end_session(client);
-        Ok(self.take_anew(client, will))
+        self.check_claim(client, expected_epoch, will, true)?;
+        self.delete_session(client);
+        Ok(self.grant_without_session(client, will))
     }
 
-    /// The client finds nothing but the will of its last connection.
-    pub(in crate::state) fn take_anew(&mut self, client: &ClientId, will: Option<&Will>) -> Reply {
-        let (epoch, inherited) = self.take_client(client, will);
-        match inherited {
-            Some(will) => Reply::Inherited { epoch, will },
+    /// Grants a claim without a session. The reply carries the previous connection's will, if any.
+    pub(in crate::state) fn grant_without_session(
+        &mut self,
+        client: &ClientId,
+        will: Option<&Will>,
+    ) -> Reply {
+        let (epoch, previous_will) = self.transfer_ownership(client, will);
+        match previous_will {
+            Some(will) => Reply::ClaimedWithPreviousWill { epoch, will },
             None => Reply::Claimed { epoch },
         }
     }
@@ -52,48 +62,58 @@ impl Execution<'_> {
     pub(in crate::state) fn check_claim(
         &mut self,
         client: &ClientId,
-        expected: Option<Epoch>,
+        expected_epoch: Option<Epoch>,
         will: Option<&Will>,
         touches_subscriptions: bool,
     ) -> Result<(), Rejection> {
-        let present = self.core.owner(client);
-        let expected = match self.planted.is(Mutant::ClaimWithoutCompare) {
-            true => present.map(|owner| owner.epoch),
-            false => expected,
+        let current_owner = self.core.owner(client);
+        let expected_epoch = match self.mutant.is(Mutant::ClaimWithoutCompare) {
+            true => current_owner.map(|owner| owner.epoch),
+            false => expected_epoch,
         };
-        rules::check_claim(present, expected, self.revision).map_err(claim_lost)?;
-        let inherited = self.core.will(client).map_or(0, |kept| kept.will.bytes());
-        let handed = match touches_subscriptions {
-            true => inherited + self.core.subscription_bytes(client),
-            false => inherited,
+        rules::check_claim(current_owner, expected_epoch, self.revision).map_err(claim_lost)?;
+        let will_bytes = self
+            .core
+            .will(client)
+            .map_or(0, |stored| stored.will.bytes());
+        let claim_bytes = match touches_subscriptions {
+            true => will_bytes + self.core.subscription_bytes(client),
+            false => will_bytes,
         };
-        if handed > 0 && self.handed_bytes > 0 && self.handed_bytes + handed > MAX_HANDED_BYTES {
-            // It goes with the next request.
-            let current = present.map(|owner| owner.epoch);
-            return Err(Rejection::ClaimLost { current });
+        if claim_bytes > 0
+            && self.claimed_bytes > 0
+            && self.claimed_bytes + claim_bytes > MAX_HANDOVER_BYTES
+        {
+            // Over budget: reject with the current epoch, so that the node retries in its next
+            // request.
+            let current_epoch = current_owner.map(|owner| owner.epoch);
+            return Err(Rejection::ClaimLost {
+                current: current_epoch,
+            });
         }
         if let Some(will) = will
-            && self.core.will_bytes() + StoredWill::of(will, self.revision).weight(client)
+            && self.core.will_bytes() + StoredWill::new(will, self.revision).size(client)
                 > MAX_WILL_BYTES
         {
             return Err(too_large(CommandLimit::Wills, MAX_WILL_BYTES));
         }
-        self.handed_bytes += handed;
+        self.claimed_bytes += claim_bytes;
         Ok(())
     }
 
-    /// The origin serves the client from now on. Returns the will of its last connection.
-    pub(in crate::state) fn take_client(
+    /// Makes the requesting node the client's owner and notifies the previous owner. Returns the
+    /// new epoch and the will of the previous connection.
+    pub(in crate::state) fn transfer_ownership(
         &mut self,
         client: &ClientId,
         will: Option<&Will>,
     ) -> (Epoch, Option<Will>) {
         let epoch = Epoch::new(self.revision);
-        let present = self.core.owner(client);
-        if let Some(before) = present.filter(|before| before.node != self.origin.node) {
+        let current_owner = self.core.owner(client);
+        if let Some(previous) = current_owner.filter(|previous| previous.node != self.origin.node) {
             let client = client.clone();
-            let notice = Notice::Taken { client, epoch };
-            self.notices.push((before.node, notice));
+            let notice = Notice::TakenOver { client, epoch };
+            self.notices.push((previous.node, notice));
         }
         let owner = Owner {
             node: self.origin.node,
@@ -101,74 +121,78 @@ impl Execution<'_> {
             epoch,
         };
         self.core.set_owner(client, owner);
-        let inherited = self.core.remove_will(client);
+        let previous_will = self.core.remove_will(client);
         if let Some(will) = will {
             self.core
-                .set_will(client, StoredWill::of(will, self.revision));
+                .set_will(client, StoredWill::new(will, self.revision));
         }
-        (epoch, inherited.map(|kept| kept.will))
+        (epoch, previous_will.map(|stored| stored.will))
     }
 
-    /// Its will goes with it: who has one to publish has taken it before.
-    pub(in crate::state) fn release(&mut self, client: &ClientId, epoch: Epoch) -> Decision {
-        let present = self.core.owner(client);
-        rules::check_release(present, self.origin, epoch).map_err(claim_lost)?;
-        self.end_session(client);
+    /// Releases a claim and deletes the client's session and will. An owner that has to publish the
+    /// will takes it first.
+    pub(in crate::state) fn release(&mut self, client: &ClientId, epoch: Epoch) -> CommandResult {
+        let current_owner = self.core.owner(client);
+        rules::check_release(current_owner, self.origin, epoch).map_err(claim_lost)?;
+        self.delete_session(client);
         self.core.release(client);
         self.core.remove_will(client);
         Ok(Reply::Done)
     }
 
-    /// As long as its client is served, only who serves it may.
-    pub(in crate::state) fn take_will(&mut self, client: &ClientId, epoch: Epoch) -> Decision {
-        let kept = self.core.will(client);
-        let kept = kept.filter(|kept| kept.epoch == epoch);
+    /// Removes a will so that the requesting node can publish or discard it. Until the will has a
+    /// due time, only the client's owner may do so.
+    pub(in crate::state) fn take_will(&mut self, client: &ClientId, epoch: Epoch) -> CommandResult {
+        let stored = self.core.will(client);
+        let stored = stored.filter(|stored| stored.epoch == epoch);
         let owner = self.core.owner(client);
-        let is_own = owner.is_some_and(|owner| owner.node == self.origin.node);
-        if !kept.is_some_and(|kept| kept.due.is_some() || is_own) {
+        let is_owner = owner.is_some_and(|owner| owner.node == self.origin.node);
+        if !stored.is_some_and(|stored| stored.due.is_some() || is_owner) {
             return Err(Rejection::NoSuchWill);
         }
         self.core.remove_will(client);
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn offer_wills(&mut self, to: NodeId) -> Decision {
+    /// Notifies node `to` of a bounded number of due wills and schedules them to be offered again.
+    pub(in crate::state) fn offer_wills(&mut self, to: NodeId) -> CommandResult {
         let member = self.view.member(to);
         if !member.is_some_and(|member| member.is_up() && member.roles.is_replicant()) {
             return Err(Rejection::NotAMember { node: to });
         }
         let mut bytes = 0;
-        for _ in 0..MAX_OFFERED {
-            let Some((client, kept)) = self.core.will_due_by(self.time) else {
+        for _ in 0..MAX_WILLS_PER_OFFER {
+            let Some((client, stored)) = self.core.oldest_due_will(self.time) else {
                 break;
             };
-            let weight = kept.weight(&client);
-            if bytes > 0 && bytes + weight > MAX_HANDED_BYTES {
+            let size = stored.size(&client);
+            if bytes > 0 && bytes + size > MAX_HANDOVER_BYTES {
                 break;
             }
-            bytes += weight;
+            bytes += size;
             let notice = Notice::WillDue {
                 client: client.clone(),
-                will: kept.will.clone(),
-                epoch: kept.epoch,
+                will: stored.will.clone(),
+                epoch: stored.epoch,
             };
             self.notices.push((to, notice));
-            let due = Some(self.time.plus_millis(OFFERED_AGAIN_MS));
-            self.core.set_will(&client, StoredWill { due, ..kept });
+            let due = Some(self.time.plus_millis(WILL_REOFFER_DELAY_MS));
+            self.core.set_will(&client, StoredWill { due, ..stored });
         }
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn kick(&mut self, client: &ClientId) -> Decision {
+    /// Tells the client's owner to disconnect it, or deletes its session if it has no owner.
+    pub(in crate::state) fn kick(&mut self, client: &ClientId) -> CommandResult {
         if client.to_group().is_some() {
-            // It ends with its members.
+            // The session of a shared subscription group ends only when its members have left.
             return Err(Rejection::NoSuchClient);
         }
         let Some(owner) = self.core.owner(client) else {
             if !self.core.rows.sessions.contains(client) {
                 return Err(Rejection::NoSuchClient);
             }
-            self.end_session(client);
+            self.delete_session(client);
             return Ok(Reply::Done);
         };
         let notice = Notice::Kicked {

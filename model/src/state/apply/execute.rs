@@ -1,4 +1,5 @@
-//! One command: decide, then change. A rejected command has changed nothing.
+//! Dispatches the commands of a request to their handlers, and handles routes and retained
+//! messages. Each handler validates before it writes, so a rejected command changes nothing.
 
 use crate::cluster::event::{Event, EventKind};
 use crate::ids::{NodeId, Origin, Revision, Timestamp};
@@ -14,50 +15,54 @@ use crate::state::view::ClusterView;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-/// What the commands of one request may touch.
+/// The context in which the commands of one request run.
 pub(in crate::state) struct Execution<'a> {
     pub(in crate::state) view: &'a mut ClusterView,
     pub(in crate::state) core: &'a mut CoreTables,
     pub(in crate::state) changes: &'a mut Vec<Change>,
     pub(in crate::state) notices: &'a mut Vec<(NodeId, Notice)>,
+    /// The node and incarnation that sent the request.
     pub(in crate::state) origin: Origin,
     pub(in crate::state) revision: Revision,
     pub(in crate::state) time: Timestamp,
     /// Bytes of wills and subscriptions that this request's claims returned, moved or deleted.
-    pub(in crate::state) handed_bytes: usize,
-    /// Of the whole entry.
-    pub(in crate::state) sessions_begun: &'a mut u64,
-    pub(in crate::state) planted: ActiveMutant,
+    pub(in crate::state) claimed_bytes: usize,
+    /// Persistent sessions created by the whole entry so far; used to derive unique session IDs.
+    pub(in crate::state) sessions_created: &'a mut u64,
+    /// The deliberate bug, if any, injected to verify that the tests detect it.
+    pub(in crate::state) mutant: ActiveMutant,
     pub(in crate::state) hash_seed: u64,
 }
 
-pub(in crate::state) type Decision = Result<Reply, Rejection>;
+pub(in crate::state) type CommandResult = Result<Reply, Rejection>;
 
 impl Execution<'_> {
     pub(in crate::state) fn execute(&mut self, command: &Command) -> Reply {
-        // A request can end its own origin's life; what follows in it is void.
+        // An earlier command in this request may have marked the sender down or removed it.
         if !self.origin_may_act(command) {
             let node = self.origin.node;
             return Reply::Rejected(Rejection::NotAMember { node });
         }
-        let decision = match command {
+        let result = match command {
             Command::Form { id, name, founders } => self.form(*id, name, founders),
             Command::AddMember {
                 candidate,
-                admission,
-            } => self.add_member(candidate, *admission),
+                credential,
+            } => self.add_member(candidate, *credential),
             Command::MemberUp {
                 incarnation,
                 addresses,
                 version,
             } => self.member_up(*incarnation, addresses, version),
             Command::MemberDown { node, incarnation } => self.member_down(*node, *incarnation),
-            Command::GiveUp {
+            Command::ExpireLease {
                 node,
                 incarnation,
-                at,
-            } => self.give_up(*node, *incarnation, *at),
-            Command::RetireMember { node, asked_by } => self.retire_member(*node, *asked_by),
+                decided_at,
+            } => self.expire_lease(*node, *incarnation, *decided_at),
+            Command::RetireMember { node, requested_by } => {
+                self.retire_member(*node, *requested_by)
+            }
             Command::RemoveMember { node } => self.remove_member(*node),
             Command::CreateToken {
                 id,
@@ -74,18 +79,21 @@ impl Execution<'_> {
             Command::RemoveAuthority { serial, renewed } => self.remove_authority(*serial, renewed),
             Command::AddRoute { filter } => self.add_route(filter),
             Command::RemoveRoute { filter } => self.remove_route(filter),
-            Command::Claim { client, expected } => self.claim(client, *expected, None),
+            Command::Claim {
+                client,
+                expected_epoch,
+            } => self.claim(client, *expected_epoch, None),
             Command::ClaimWithWill {
                 client,
                 will,
-                expected,
-            } => self.claim(client, *expected, Some(will)),
+                expected_epoch,
+            } => self.claim(client, *expected_epoch, Some(will)),
             Command::Release { client, epoch } => self.release(client, *epoch),
             Command::Retain {
                 topic,
                 message,
-                within,
-            } => self.retain(topic, message, *within),
+                quota,
+            } => self.retain(topic, message, *quota),
             Command::ClearRetained { topic } => self.clear_retained(topic),
             Command::Ban { subject, ban } => self.ban(subject, ban),
             Command::Unban { subject } => self.unban(subject),
@@ -94,78 +102,79 @@ impl Execution<'_> {
             Command::TakeWill { client, epoch } => self.take_will(client, *epoch),
             Command::OfferWills { to } => self.offer_wills(*to),
             Command::Kick { client } => self.kick(client),
-            Command::ClaimSession { client, wish } => self.claim_session(client, wish),
-            Command::Subscribe { client, wish } => self.subscribe(client, wish),
+            Command::ClaimSession { client, request } => self.claim_session(client, request),
+            Command::Subscribe { client, request } => self.subscribe(client, request),
             Command::Unsubscribe {
                 client,
                 epoch,
                 filter,
             } => self.unsubscribe(client, *epoch, filter),
-            Command::NoteProgress {
+            Command::CommitCursors {
                 client,
                 epoch,
-                progress,
-            } => self.note_progress(client, *epoch, progress),
+                checkpoint,
+            } => self.commit_cursors(client, *epoch, checkpoint),
             Command::LeaveSession {
                 client,
                 epoch,
                 expiry_s,
             } => self.leave_session(client, *epoch, *expiry_s),
-            Command::EndSessions => self.end_sessions(),
-            Command::PassOver {
+            Command::ExpireSessions => self.expire_sessions(),
+            Command::AdvanceCursors {
                 shard,
                 sessions,
-                is_loss,
-            } => self.pass_over(*shard, sessions, *is_loss),
-            Command::KeepMessages { .. }
-            | Command::ReleaseIds { .. }
-            | Command::FreeMessages { .. } => Err(Rejection::OtherLog),
+                drops_messages,
+            } => self.advance_cursors(*shard, sessions, *drops_messages),
+            Command::Append { .. } | Command::ReleaseIds { .. } | Command::Trim { .. } => {
+                Err(Rejection::WrongRaftGroup)
+            }
         };
-        decision.unwrap_or_else(Reply::Rejected)
+        result.unwrap_or_else(Reply::Rejected)
     }
 
+    /// Applies a change to the view and queues it for streaming to other nodes.
     pub(in crate::state) fn emit(&mut self, change: Change) {
-        self.view.fold(&change);
+        self.view.apply_change(&change);
         self.changes.push(change);
     }
 
-    /// Adds to the membership log what the origin asked for.
-    pub(in crate::state) fn record(&mut self, what: EventKind) {
-        self.record_for(self.origin.node, what);
+    /// Adds an event to the cluster history, attributed to the sender.
+    pub(in crate::state) fn record_event(&mut self, kind: EventKind) {
+        self.record_event_by(self.origin.node, kind);
     }
 
-    /// Adds to the membership log what that node asked for.
-    pub(in crate::state) fn record_for(&mut self, asked_by: NodeId, what: EventKind) {
-        let member = self.view.member(asked_by);
+    /// Adds an event to the cluster history, attributed to `requested_by`.
+    pub(in crate::state) fn record_event_by(&mut self, requested_by: NodeId, kind: EventKind) {
+        let member = self.view.member(requested_by);
         let event = Event {
             time: self.time,
-            by: member.map(|member| member.name.clone()),
-            what,
+            requested_by: member.map(|member| member.name.clone()),
+            kind,
         };
-        self.core.record(self.revision, event);
+        self.core.record_event(self.revision, event);
     }
 
     fn origin_may_act(&self, command: &Command) -> bool {
-        let begins_life = matches!(command, Command::Form { .. } | Command::MemberUp { .. });
-        begins_life
+        let starts_incarnation = matches!(command, Command::Form { .. } | Command::MemberUp { .. });
+        starts_incarnation
             || self.view.member(self.origin.node).is_some_and(|member| {
                 member.is_up() && member.incarnation == self.origin.incarnation
             })
     }
 
-    /// Whether this node, unlike others, is to leave something out.
-    pub(in crate::state) fn is_skewed(&self) -> bool {
-        self.planted.is(Mutant::NondeterministicApply)
+    /// Whether the injected `NondeterministicApply` bug makes this replica skip the command.
+    pub(in crate::state) fn mutant_skips_command(&self) -> bool {
+        self.mutant.is(Mutant::NondeterministicApply)
             && self.revision.get() % 7 == self.hash_seed % 7
     }
 
-    pub(in crate::state) fn add_route(&mut self, filter: &TopicFilter) -> Decision {
+    pub(in crate::state) fn add_route(&mut self, filter: &TopicFilter) -> CommandResult {
         let origin = self.origin;
-        if self.is_skewed() {
+        if self.mutant_skips_command() {
             return Ok(Reply::Done);
         }
         if !self.view.has_route(origin.node, filter) {
-            if !self.view.has_room_for(filter) {
+            if !self.view.has_capacity_for_route(filter) {
                 return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
             }
             let filter = filter.clone();
@@ -174,7 +183,7 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    fn remove_route(&mut self, filter: &TopicFilter) -> Decision {
+    fn remove_route(&mut self, filter: &TopicFilter) -> CommandResult {
         let node = self.origin.node;
         if self.view.has_route(node, filter) {
             let filter = filter.clone();
@@ -183,15 +192,20 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    fn retain(&mut self, topic: &TopicName, message: &Message, within: RetainedQuota) -> Decision {
+    fn retain(
+        &mut self,
+        topic: &TopicName,
+        message: &Message,
+        quota: RetainedQuota,
+    ) -> CommandResult {
         self.view
-            .check_retained(topic, message, within)
-            .map_err(|(what, limit)| Rejection::TooLarge { what, limit })?;
-        if self.planted.is(Mutant::RetainedByClock) {
-            // By clocks that have nothing to do with the order.
-            let time = |message: &Message| message.payload.last().copied();
-            let kept = self.view.retained(topic);
-            if kept.is_some_and(|kept| time(&kept.message) > time(message)) {
+            .check_retained(topic, message, quota)
+            .map_err(|(kind, limit)| Rejection::TooLarge { kind, limit })?;
+        if self.mutant.is(Mutant::RetainedByClock) {
+            // Injected bug: order retained messages by a fake clock instead of by log position.
+            let fake_time = |message: &Message| message.payload.last().copied();
+            let existing = self.view.retained(topic);
+            if existing.is_some_and(|existing| fake_time(&existing.message) > fake_time(message)) {
                 return Ok(Reply::Done);
             }
         }
@@ -204,7 +218,7 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    fn clear_retained(&mut self, topic: &TopicName) -> Decision {
+    fn clear_retained(&mut self, topic: &TopicName) -> CommandResult {
         if self.view.retained(topic).is_some() {
             let topic = topic.clone();
             self.emit(Change::RetainedCleared { topic });
@@ -213,7 +227,7 @@ impl Execution<'_> {
     }
 }
 
-pub(in crate::state) fn too_large(what: CommandLimit, limit: usize) -> Rejection {
+pub(in crate::state) fn too_large(kind: CommandLimit, limit: usize) -> Rejection {
     let limit = limit as u64;
-    Rejection::TooLarge { what, limit }
+    Rejection::TooLarge { kind, limit }
 }

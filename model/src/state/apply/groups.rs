@@ -1,49 +1,52 @@
-//! Groups that the message log has messages for, since the session of some member outlives its
-//! connection.
+//! Shared subscriptions (groups) that are served from the message log, because at least one member
+//! has a persistent session.
 //!
-//! Such a group has a session of its own, under its shared filter, that no node serves. The leaders of
-//! the log's shards deal its messages to the nodes that have members, and note how far it is.
+//! Such a group gets a session of its own, keyed by its `$share` filter and owned by no node. The
+//! shard leaders assign its messages to nodes with members and advance its cursors.
 
 use crate::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::{
-    Cursor, FOR_EVER_S, PersistentSession, PersistentSubscription, SubscriptionParams, is_for_group,
+    Cursor, NEVER_EXPIRES_S, PersistentSession, PersistentSubscription, SubscriptionParams,
+    is_logged_for_group,
 };
 use crate::state::ClusterState;
 use crate::state::apply::execute::Execution;
 use crate::state::core_tables::CoreTables;
 use crate::topic::filter::TopicFilter;
 
-/// Its messages go through the log for as long as it has any members, or some that are on their way
-/// would be lost. So often it is looked whether there are.
-const LOOK_AGAIN_MS: u64 = 60_000;
+/// How often a group without persistent members is checked for other members. It stays on the log
+/// while it has any, because messages in flight would otherwise be lost.
+const GROUP_RECHECK_INTERVAL_MS: u64 = 60_000;
 
-/// How far a group is in one shard of the log.
+/// A group's position in one shard of the message log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupCursor {
-    /// Messages of later entries are for it, and no others.
+    /// The revision at which the group was created. It receives only messages published later.
     pub since: Revision,
-    /// It is done with all messages before this one.
+    /// The group has consumed all messages below this offset.
     pub next: Offset,
 }
 
 impl Execution<'_> {
-    /// What a client's subscription means for its group.
-    pub(in crate::state) fn change_membership(
+    /// Joins or leaves the group for `filter` after a client's subscription changed from `old` to
+    /// `new`.
+    pub(in crate::state) fn update_group_membership(
         &mut self,
         client: &ClientId,
         filter: &TopicFilter,
-        (before, now): (
+        (old, new): (
             Option<PersistentSubscription>,
             Option<PersistentSubscription>,
         ),
     ) {
-        let is_member = |kept: Option<PersistentSubscription>| {
-            kept.is_some_and(|it| is_for_group(filter, it.terms))
+        let is_member = |subscription: Option<PersistentSubscription>| {
+            subscription
+                .is_some_and(|subscription| is_logged_for_group(filter, subscription.params))
         };
-        match (is_member(before), is_member(now)) {
+        match (is_member(old), is_member(new)) {
             (false, true) => self.join_group(client, filter),
             (true, false) => self.leave_group(filter),
             _ => {}
@@ -51,43 +54,46 @@ impl Execution<'_> {
     }
 
     fn join_group(&mut self, client: &ClientId, filter: &TopicFilter) {
-        let group = ClientId::of_group(filter);
+        let group = ClientId::for_group(filter);
         if self.core.rows.sessions.contains(&group) {
             self.core
-                .change_session(&group, |session| session.ends = Some(Timestamp::NEVER));
+                .update_session(&group, |session| session.expires = Some(Timestamp::NEVER));
         } else {
-            self.begin_group(client, &group, filter);
+            self.create_group(client, &group, filter);
         }
-        self.hold(NodeId::LOG, filter);
+        self.add_route_ref(NodeId::LOG, filter);
     }
 
-    /// It begins where the log is at least: the client has had all before that.
-    fn begin_group(&mut self, client: &ClientId, group: &ClientId, filter: &TopicFilter) {
+    /// Creates the group's session. Its cursors start at those of its first member, which are known
+    /// not to be past the end of the log.
+    fn create_group(&mut self, client: &ClientId, group: &ClientId, filter: &TopicFilter) {
         let member = self.core.rows.sessions.get(client);
-        let positions = member.into_iter().flat_map(|it| it.positions.iter());
-        let positions = positions.map(|position| Cursor {
-            sent: position.next,
+        let cursors = member
+            .into_iter()
+            .flat_map(|session| session.cursors.iter());
+        let cursors = cursors.map(|cursor| Cursor {
+            sent: cursor.next,
             received: Vec::new(),
-            ..position
+            ..cursor
         });
-        let positions: Vec<Cursor> = positions.collect();
-        *self.sessions_begun += 1;
+        let cursors: Vec<Cursor> = cursors.collect();
+        *self.sessions_created += 1;
         let session = PersistentSession {
-            id: SessionId::begun(self.revision, *self.sessions_begun),
+            id: SessionId::from_revision(self.revision, *self.sessions_created),
             epoch: Epoch::new(self.revision),
             user: None,
-            expiry_s: FOR_EVER_S,
-            ends: Some(Timestamp::NEVER),
-            positions: CompactCursors::of(&positions),
-            seen: self.time,
-            taken: Box::default(),
-            awaited: None,
+            expiry_s: NEVER_EXPIRES_S,
+            expires: Some(Timestamp::NEVER),
+            cursors: CompactCursors::new(&cursors),
+            sent_until: self.time,
+            awaiting_rel: Box::default(),
+            pending_handover: None,
         };
         self.core.set_session(group, session);
-        let shared = filter.unshared();
+        let topic_filter = filter.unshared();
         let subscription = PersistentSubscription {
             since: self.revision,
-            terms: SubscriptionParams {
+            params: SubscriptionParams {
                 qos: QoS::ExactlyOnce,
                 no_local: false,
                 retain_as_published: true,
@@ -95,23 +101,25 @@ impl Execution<'_> {
                 id: 0,
             },
         };
-        self.core.set_subscription(group, &shared, subscription);
-        self.hold(NodeId::LOG, &shared);
-        self.hold(NodeId::LOG, filter);
+        self.core
+            .set_subscription(group, &topic_filter, subscription);
+        self.add_route_ref(NodeId::LOG, &topic_filter);
+        self.add_route_ref(NodeId::LOG, filter);
     }
 
+    /// Drops a member's route reference. If only the group's own remains, its session expires now.
     fn leave_group(&mut self, filter: &TopicFilter) {
-        self.let_go(NodeId::LOG, filter);
-        if !self.core.sessions.has_others(NodeId::LOG, filter) {
-            let (group, time) = (ClientId::of_group(filter), self.time);
+        self.remove_route_ref(NodeId::LOG, filter);
+        if !self.core.sessions.has_extra_refs(NodeId::LOG, filter) {
+            let (group, time) = (ClientId::for_group(filter), self.time);
             self.core
-                .change_session(&group, |session| session.ends = Some(time));
+                .update_session(&group, |session| session.expires = Some(time));
         }
     }
 
-    /// Whether that is a group which goes on, since there are members whose sessions end with their
-    /// connections.
-    pub(in crate::state) fn goes_on(&mut self, client: &ClientId) -> bool {
+    /// If `client` is a group that still has non-persistent members, postpones its expiry and
+    /// returns `true`.
+    pub(in crate::state) fn extend_group_if_active(&mut self, client: &ClientId) -> bool {
         let Some(filter) = client.to_group() else {
             return false;
         };
@@ -120,31 +128,35 @@ impl Execution<'_> {
             .members()
             .any(|member| view.has_route(member.id, &filter));
         if has_members {
-            let ends = self.time.plus_millis(LOOK_AGAIN_MS);
+            let expires = self.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);
             self.core
-                .change_session(client, |session| session.ends = Some(ends));
+                .update_session(client, |session| session.expires = Some(expires));
         }
         has_members
     }
 }
 
 impl CoreTables {
-    pub(in crate::state) fn group(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
-        let group = ClientId::of_group(filter);
+    pub(in crate::state) fn group_cursor(
+        &self,
+        filter: &TopicFilter,
+        shard: u8,
+    ) -> Option<GroupCursor> {
+        let group = ClientId::for_group(filter);
         let session = self.rows.sessions.get(&group)?;
-        let kept = self.subscription(&group, &filter.unshared())?;
-        let mut positions = session.positions.iter();
-        let position = positions.find(|position| position.shard == shard);
+        let subscription = self.subscription(&group, &filter.unshared())?;
+        let mut cursors = session.cursors.iter();
+        let cursor = cursors.find(|cursor| cursor.shard == shard);
         Some(GroupCursor {
-            since: kept.since,
-            next: position.map_or_else(Default::default, |position| position.next),
+            since: subscription.since,
+            next: cursor.map_or_else(Default::default, |cursor| cursor.next),
         })
     }
 }
 
 impl ClusterState {
-    /// None unless the log has messages for that group.
-    pub fn group(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
-        self.core.group(filter, shard)
+    /// The group's position in `shard`, or `None` if the group is not served from the log.
+    pub fn group_cursor(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
+        self.core.group_cursor(filter, shard)
     }
 }

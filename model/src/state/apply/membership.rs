@@ -1,16 +1,17 @@
-//! How nodes become members, live, and go.
+//! Command handlers for cluster membership: forming the cluster, admitting nodes, marking them up
+//! or down, and removing them.
 
 use std::collections::BTreeSet;
 
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::event::EventKind;
-use crate::cluster::member::{Liveness, Member, attributes_beyond_limits};
+use crate::cluster::member::{Liveness, Member, exceeded_attribute_limit};
 use crate::cluster::rules;
 use crate::cluster::{Cluster, ClusterName};
 use crate::ids::{ClusterId, Incarnation, NodeId, Timestamp};
 use crate::limits::{MAX_CORES, MAX_MEMBERS};
-use crate::protocol::control::JUDGED_WITHIN;
-use crate::state::apply::execute::{Decision, Execution, too_large};
+use crate::protocol::control::MAX_EXPIRY_DECISION_AGE;
+use crate::state::apply::execute::{CommandResult, Execution, too_large};
 use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
 
@@ -20,7 +21,7 @@ impl Execution<'_> {
         id: ClusterId,
         name: &ClusterName,
         founders: &[Member],
-    ) -> Decision {
+    ) -> CommandResult {
         if self.view.cluster().is_some() {
             return Err(Rejection::AlreadyFormed);
         }
@@ -29,29 +30,31 @@ impl Execution<'_> {
         self.emit(Change::Formed(Cluster {
             id,
             name: name.clone(),
-            formed,
+            formed_at: formed,
         }));
         for founder in founders {
             self.emit(Change::MemberSet(founder.clone()));
         }
-        self.record(EventKind::Formed { name: name.clone() });
+        self.record_event(EventKind::Formed { name: name.clone() });
         Ok(Reply::Done)
     }
 
     pub(in crate::state) fn add_member(
         &mut self,
         candidate: &Candidate,
-        admission: JoinCredential,
-    ) -> Decision {
+        credential: JoinCredential,
+    ) -> CommandResult {
         let member = self.view.member(candidate.id).cloned();
-        // What let the member in may have expired since, or be revoked: from then on
-        // its key is what counts.
-        let is_repeated = member.as_ref().is_some_and(|it| it.key == candidate.key);
-        if !is_repeated {
-            self.check_admission(candidate, admission)?;
+        // A member that repeats its join is identified by its key, because its credential may have
+        // expired or been revoked since.
+        let is_rejoin = member
+            .as_ref()
+            .is_some_and(|member| member.key == candidate.key);
+        if !is_rejoin {
+            self.check_credential(candidate, credential)?;
         }
-        let entombed = self.core.rows.tombstones.contains(&candidate.id);
-        let replaced = rules::check_join(self.view.members(), entombed, candidate, self.time);
+        let has_tombstone = self.core.rows.tombstones.contains(&candidate.id);
+        let replaced = rules::check_join(self.view.members(), has_tombstone, candidate, self.time);
         let replaced = replaced.map_err(Rejection::Join)?;
         let Candidate {
             id,
@@ -69,10 +72,10 @@ impl Execution<'_> {
             }));
             return Ok(Reply::Done);
         }
-        if let Some(former) = replaced {
-            self.remove_member(former)?;
+        if let Some(replaced_node) = replaced {
+            self.remove_member(replaced_node)?;
         }
-        self.use_admission(id, admission);
+        self.consume_credential(id, credential);
         let is_core = roles.is_core();
         let election_slot = is_core.then(|| rules::lowest_free_slot(self.view.members()));
         self.emit(Change::MemberSet(Member {
@@ -87,11 +90,11 @@ impl Execution<'_> {
             liveness: Liveness::Down { since: self.time },
             retiring: false,
         }));
-        self.record(EventKind::Admitted {
+        self.record_event(EventKind::Admitted {
             node: id,
             name,
             roles,
-            admission,
+            admission: credential,
         });
         Ok(Reply::Done)
     }
@@ -101,24 +104,25 @@ impl Execution<'_> {
         incarnation: Incarnation,
         addresses: &[String],
         version: &str,
-    ) -> Decision {
+    ) -> CommandResult {
         let node = self.origin.node;
         let Some(member) = self.view.member(node) else {
             return Err(Rejection::NotAMember { node });
         };
         let current = member.incarnation;
         if incarnation != self.origin.incarnation {
-            return Err(Rejection::OtherIncarnation { node, current });
+            return Err(Rejection::IncarnationMismatch { node, current });
         }
-        let is_new_life = incarnation > current;
-        let is_same_life = incarnation == current && member.is_up();
-        if !is_new_life && !is_same_life {
-            return Err(Rejection::OtherIncarnation { node, current });
+        let is_new_incarnation = incarnation > current;
+        let is_current_incarnation = incarnation == current && member.is_up();
+        if !is_new_incarnation && !is_current_incarnation {
+            return Err(Rejection::IncarnationMismatch { node, current });
         }
-        if let Some((bound, limit)) = attributes_beyond_limits(addresses, version) {
-            return Err(too_large(bound, limit));
+        if let Some((kind, limit)) = exceeded_attribute_limit(addresses, version) {
+            return Err(too_large(kind, limit));
         }
-        let is_news = is_new_life || member.addresses != addresses || member.version != version;
+        let has_changed =
+            is_new_incarnation || member.addresses != addresses || member.version != version;
         let name = member.name.clone();
         let member = Member {
             addresses: addresses.to_vec(),
@@ -127,12 +131,12 @@ impl Execution<'_> {
             liveness: Liveness::Up,
             ..member.clone()
         };
-        if is_new_life {
-            self.end_life(node);
+        if is_new_incarnation {
+            self.end_incarnation(node);
         }
         self.emit(Change::MemberSet(member));
-        if is_news {
-            self.record(EventKind::Up {
+        if has_changed {
+            self.record_event(EventKind::Up {
                 node,
                 name,
                 incarnation,
@@ -142,15 +146,17 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn give_up(
+    /// Marks the incarnation down, unless the leader's decision is so old that another leader may
+    /// have renewed the lease.
+    pub(in crate::state) fn expire_lease(
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
-        at: Timestamp,
-    ) -> Decision {
-        let limit_ms = JUDGED_WITHIN.as_millis() as u64;
-        match self.time.millis_since(at) > limit_ms {
-            true => Err(Rejection::OldJudgement),
+        decided_at: Timestamp,
+    ) -> CommandResult {
+        let max_age_ms = MAX_EXPIRY_DECISION_AGE.as_millis() as u64;
+        match self.time.millis_since(decided_at) > max_age_ms {
+            true => Err(Rejection::StaleLeaseExpiry),
             false => self.member_down(node, incarnation),
         }
     }
@@ -159,14 +165,14 @@ impl Execution<'_> {
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
-    ) -> Decision {
+    ) -> CommandResult {
         let member = self
             .view
             .member(node)
             .ok_or(Rejection::NotAMember { node })?;
         let current = member.incarnation;
         if incarnation != current {
-            return Err(Rejection::OtherIncarnation { node, current });
+            return Err(Rejection::IncarnationMismatch { node, current });
         }
         if member.is_up() {
             let name = member.name.clone();
@@ -175,9 +181,9 @@ impl Execution<'_> {
                 liveness,
                 ..member.clone()
             };
-            self.end_life(node);
+            self.end_incarnation(node);
             self.emit(Change::MemberSet(member));
-            self.record(EventKind::Down {
+            self.record_event(EventKind::Down {
                 node,
                 name,
                 incarnation,
@@ -186,7 +192,11 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn retire_member(&mut self, node: NodeId, asked_by: NodeId) -> Decision {
+    pub(in crate::state) fn retire_member(
+        &mut self,
+        node: NodeId,
+        requested_by: NodeId,
+    ) -> CommandResult {
         let member = self
             .view
             .member(node)
@@ -194,11 +204,11 @@ impl Execution<'_> {
         if member.retiring {
             return Ok(Reply::Done);
         }
-        let others_stay = self
+        let other_core_remains = self
             .view
             .members()
             .any(|other| other.id != node && other.is_staying_core());
-        if member.roles.is_core() && !others_stay {
+        if member.roles.is_core() && !other_core_remains {
             return Err(Rejection::LastCore);
         }
         let name = member.name.clone();
@@ -207,53 +217,57 @@ impl Execution<'_> {
             ..member.clone()
         };
         self.emit(Change::MemberSet(retiring));
-        self.record_for(asked_by, EventKind::Leaving { node, name });
+        self.record_event_by(requested_by, EventKind::Leaving { node, name });
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn remove_member(&mut self, node: NodeId) -> Decision {
+    pub(in crate::state) fn remove_member(&mut self, node: NodeId) -> CommandResult {
         let member = self
             .view
             .member(node)
             .ok_or(Rejection::NotAMember { node })?;
-        // One that is to leave cannot be what keeps the cluster.
-        let is_kept = |other: &Member| other.id != node && other.is_staying_core();
-        if member.roles.is_core() && !self.view.members().any(is_kept) {
+        // Cores that are leaving do not count as remaining.
+        let is_remaining_core = |other: &Member| other.id != node && other.is_staying_core();
+        if member.roles.is_core() && !self.view.members().any(is_remaining_core) {
             return Err(Rejection::LastCore);
         }
         let name = member.name.clone();
-        // First of all: who leaves is still known by its name.
-        self.record(EventKind::Removed { node, name });
-        self.end_life(node);
+        // Record the event first: if a node removes itself, its name must still be resolvable.
+        self.record_event(EventKind::Removed { node, name });
+        self.end_incarnation(node);
         self.core.rows.requests.remove(&node);
         self.core.rows.tombstones.insert(node, self.revision);
         self.emit(Change::MemberRemoved { node });
         Ok(Reply::Done)
     }
 
-    /// Routes and clients of the node's present life go.
-    fn end_life(&mut self, node: NodeId) {
-        self.core.release_all_of(node, self.time);
+    /// Drops the routes and releases the clients of the node's current incarnation.
+    fn end_incarnation(&mut self, node: NodeId) {
+        self.core.orphan_clients_of(node, self.time);
         if self.view.tables.routes_of(node).next().is_some() {
             self.emit(Change::RoutesDropped { node });
         }
-        self.end_reading(node);
+        self.drop_reader_routes(node);
     }
 }
 
 fn check_founders(founders: &[Member]) -> Result<(), Rejection> {
     let ids: BTreeSet<_> = founders.iter().map(|member| member.id).collect();
     let names: BTreeSet<_> = founders.iter().map(|member| &member.name).collect();
-    let distinct = ids.len() == founders.len() && names.len() == founders.len();
-    let is_usable =
-        |m: &Member| m.id.is_member() && m.is_up() && !m.retiring && m.is_within_limits();
-    let usable = founders.iter().all(is_usable);
-    let cores = founders.iter().filter(|m| m.roles.is_core()).count();
-    let slots_fit = rules::misplaced(founders.iter()).is_none();
-    let few_enough = cores <= MAX_CORES && founders.len() <= MAX_MEMBERS;
-    if distinct && usable && cores > 0 && slots_fit && few_enough {
+    let all_distinct = ids.len() == founders.len() && names.len() == founders.len();
+    let is_valid = |member: &Member| {
+        member.id.is_real_node() && member.is_up() && !member.retiring && member.is_within_limits()
+    };
+    let all_valid = founders.iter().all(is_valid);
+    let core_count = founders
+        .iter()
+        .filter(|member| member.roles.is_core())
+        .count();
+    let slots_valid = rules::find_invalid_slot(founders.iter()).is_none();
+    let within_limits = core_count <= MAX_CORES && founders.len() <= MAX_MEMBERS;
+    if all_distinct && all_valid && core_count > 0 && slots_valid && within_limits {
         Ok(())
     } else {
-        Err(Rejection::BadFounders)
+        Err(Rejection::InvalidFounders)
     }
 }

@@ -1,4 +1,12 @@
-//! (module documentation missing)
+//! The command handlers of the cluster state machine.
+//!
+//! `admission` checks a request's sender, then `execute` dispatches each of its commands. The other
+//! modules hold the handlers, by subject:
+//!
+//! - `membership`, `tokens`, `authorities`: members, join tokens and certificate authorities.
+//! - `clients`: client ID ownership and wills.
+//! - `sessions`, `groups`: persistent sessions and their shared subscriptions.
+//! - `bans_and_settings`: bans and cluster-wide settings.
 
 pub(crate) mod admission;
 pub(crate) mod authorities;

@@ -1,4 +1,9 @@
-//! Sessions that the cluster keeps.
+//! Command handlers and accessors for persistent sessions, which outlive their connection and their
+//! node.
+//!
+//! Only the node that owns the client under the current epoch may update its session. Each
+//! subscription that is served from the message log references two routes: one that makes
+//! publishers append to the log, and a *reader* route that makes the owner receive those messages.
 
 use crate::cluster::rules;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
@@ -7,11 +12,12 @@ use crate::mutant::Mutant;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::{
-    Awaited, Cursor, LEAVE_MS, PersistentSession, PersistentSubscription, SessionCheckpoint,
-    SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_for_group, is_logged,
+    Cursor, HANDOVER_TIMEOUT_MS, PendingHandover, PersistentSession, PersistentSubscription,
+    SessionCheckpoint, SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_logged,
+    is_logged_for_group,
 };
 use crate::state::ClusterState;
-use crate::state::apply::execute::{Decision, Execution, too_large};
+use crate::state::apply::execute::{CommandResult, Execution, too_large};
 use crate::state::change::Change;
 use crate::state::core_tables::CoreTables;
 use crate::state::notice::Notice;
@@ -19,142 +25,175 @@ use crate::state::reply::{CommandLimit, Rejection, Reply};
 use crate::state::session_scan::SessionsSnapshot;
 use crate::topic::filter::TopicFilter;
 
-/// How long the node that serves a session has to end it by itself.
-const ENDED_LATE_MS: u64 = 10_000;
-/// How many sessions and subscriptions one entry ends, but for the last session.
-const MOST_ENDED: usize = 10_000;
+/// How long after a session expires the cluster deletes it, so that its owner can do so first.
+const EXPIRY_GRACE_MS: u64 = 10_000;
+/// How many sessions and subscriptions one `ExpireSessions` command deletes. The last session is
+/// deleted completely even if that exceeds the limit.
+const MAX_EXPIRED_ROWS: usize = 10_000;
 /// The same limit in bytes of client IDs and subscriptions.
-const MAX_ENDED_BYTES: usize = 4 * 1024 * 1024;
+const MAX_EXPIRED_BYTES: usize = 4 * 1024 * 1024;
 
 impl Execution<'_> {
+    /// Claims a client ID and resumes, replaces or creates its persistent session.
     pub(in crate::state) fn claim_session(
         &mut self,
         client: &ClientId,
-        wish: &SessionRequest,
-    ) -> Decision {
-        let kept = self.core.rows.sessions.get(client);
-        let kept = kept.filter(|kept| !kept.is_over(self.time)).cloned();
-        let is_of_another = kept
+        request: &SessionRequest,
+    ) -> CommandResult {
+        let existing = self.core.rows.sessions.get(client);
+        let existing = existing
+            .filter(|existing| !existing.has_expired(self.time))
+            .cloned();
+        let is_other_user = existing
             .as_ref()
-            .is_some_and(|kept| kept.user.as_deref() != wish.user.as_deref());
-        if is_of_another || client.to_group().is_some() {
-            return Err(Rejection::OtherUser);
+            .is_some_and(|existing| existing.user.as_deref() != request.user.as_deref());
+        if is_other_user || client.to_group().is_some() {
+            return Err(Rejection::UserMismatch);
         }
-        let known = kept.as_ref().map(|kept| kept.epoch);
-        let is_known = wish.is_known && known.is_some() && known == wish.expected;
-        // One without an expiry ends with its connection.
-        let kept = kept.filter(|kept| !wish.is_clean && (is_known || kept.expiry_s > 0));
-        let before = kept.as_ref().map(|kept| kept.epoch);
-        let resumes_in_place =
-            kept.is_some() && is_known && self.core.reader(client) == Some(self.origin.node);
-        self.check_claim(client, wish.expected, wish.will.as_ref(), !resumes_in_place)?;
-        let subscriptions = match kept.is_some() && !is_known {
+        let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
+        let origin_has_session = request.has_local_state
+            && existing_epoch.is_some()
+            && existing_epoch == request.expected;
+        // A session with an expiry interval of zero ends with its connection, so only a node that
+        // still holds it can resume it.
+        let resumed = existing
+            .filter(|resumed| !request.clean_start && (origin_has_session || resumed.expiry_s > 0));
+        let previous_epoch = resumed.as_ref().map(|resumed| resumed.epoch);
+        let resumes_in_place = resumed.is_some()
+            && origin_has_session
+            && self.core.reader(client) == Some(self.origin.node);
+        self.check_claim(
+            client,
+            request.expected,
+            request.will.as_ref(),
+            !resumes_in_place,
+        )?;
+        let subscriptions = match resumed.is_some() && !origin_has_session {
             true => self.core.subscriptions_of(client).collect(),
             false => Vec::new(),
         };
-        if let Some(kept) = &kept
-            && !wish.is_urgent
-            && self.has_to_wait(client, kept)
+        if let Some(resumed) = &resumed
+            && !request.force_takeover
+            && self.request_handover(client, resumed)
         {
-            return Ok(Reply::Awaited);
+            return Ok(Reply::HandoverPending);
         }
-        let weight = PersistentSession::ROW_BYTES + client.as_str().len() + wish.bytes();
-        if kept.is_none() && !self.core.sessions.has_room_for(weight) {
+        let size = PersistentSession::ROW_OVERHEAD_BYTES + client.as_str().len() + request.bytes();
+        if resumed.is_none() && !self.core.sessions.has_capacity_for(size) {
             return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
         }
-        if kept.is_none() {
-            self.end_session(client);
+        if resumed.is_none() {
+            self.delete_session(client);
         }
-        if kept.is_none() && wish.expiry_s == 0 && !wish.is_known {
-            // It would have gone on with one, and leaves none behind.
-            return Ok(self.take_anew(client, wish.will.as_ref()));
+        if resumed.is_none() && request.expiry_s == 0 && !request.has_local_state {
+            // There is no session to resume, and a new one would not outlive the connection.
+            return Ok(self.grant_without_session(client, request.will.as_ref()));
         }
-        for subscription in subscriptions.iter().filter(|it| !it.is_logged()) {
-            // What is not logged comes as soon as the client is in. If there is no room, the node
-            // finds out when it asks for it.
+        for subscription in subscriptions
+            .iter()
+            .filter(|subscription| !subscription.is_logged())
+        {
+            // Subscriptions that bypass the log need a direct route as soon as the client is
+            // connected. If the route limit is reached, the node gets the error when it adds the
+            // route itself.
             let _ = self.add_route(&subscription.filter);
         }
-        let reader = self.core.reader(client);
-        let (epoch, will) = self.take_client(client, wish.will.as_ref());
-        let was_connected = kept.as_ref().is_some_and(|kept| kept.ends.is_none());
-        let is_lost = was_connected && reader.is_some_and(|reader| reader != self.origin.node);
-        let mut session = kept.unwrap_or_else(|| {
-            *self.sessions_begun += 1;
+        let previous_reader = self.core.reader(client);
+        let (epoch, will) = self.transfer_ownership(client, request.will.as_ref());
+        let was_connected = resumed
+            .as_ref()
+            .is_some_and(|resumed| resumed.expires.is_none());
+        let is_forced_takeover =
+            was_connected && previous_reader.is_some_and(|reader| reader != self.origin.node);
+        let mut session = resumed.unwrap_or_else(|| {
+            *self.sessions_created += 1;
             PersistentSession {
-                id: SessionId::begun(self.revision, *self.sessions_begun),
+                id: SessionId::from_revision(self.revision, *self.sessions_created),
                 epoch,
-                user: wish.user.as_deref().map(Box::from),
+                user: request.user.as_deref().map(Box::from),
                 expiry_s: 0,
-                ends: None,
-                positions: CompactCursors::of(&wish.positions),
-                seen: self.time,
-                taken: Box::default(),
-                awaited: None,
+                expires: None,
+                cursors: CompactCursors::new(&request.cursors),
+                sent_until: self.time,
+                awaiting_rel: Box::default(),
+                pending_handover: None,
             }
         });
-        if is_lost {
-            session.lose_sight(self.time);
+        if is_forced_takeover {
+            session.mark_owner_lost(self.time);
         }
-        (session.epoch, session.expiry_s, session.ends) = (epoch, wish.expiry_s, None);
-        session.awaited = None;
-        let entrance = SessionGrant {
+        (session.epoch, session.expiry_s, session.expires) = (epoch, request.expiry_s, None);
+        session.pending_handover = None;
+        let grant = SessionGrant {
             epoch,
             session: session.id,
-            before,
-            progress: session.progress(),
-            seen: session.seen,
+            previous_epoch,
+            checkpoint: session.checkpoint(),
+            sent_until: session.sent_until,
             subscriptions,
             will,
         };
         self.core.set_session(client, session);
-        if reader != Some(self.origin.node) {
-            if let Some(reader) = reader {
-                self.end_reading_for(client, reader);
+        if previous_reader != Some(self.origin.node) {
+            if let Some(previous_reader) = previous_reader {
+                self.remove_reader_routes(client, previous_reader);
             }
-            self.begin_reading_for(client, self.origin.node);
+            self.add_reader_routes(client, self.origin.node);
         }
-        Ok(Reply::Entered(entrance))
+        Ok(Reply::SessionClaimed(grant))
     }
 
-    /// Whether another node has to leave the session first. It is told to, and has a while for it,
-    /// whoever asks meanwhile.
-    fn has_to_wait(&mut self, client: &ClientId, kept: &PersistentSession) -> bool {
+    /// Asks the current owner to hand over a connected session, and returns whether the claim must
+    /// wait for that. The timeout runs from the first request, even if other nodes claim in the
+    /// meantime.
+    fn request_handover(&mut self, client: &ClientId, session: &PersistentSession) -> bool {
         let owner = self.core.owner(client).copied();
         let owner = owner.filter(|owner| owner.node != self.origin.node);
-        let Some(owner) = owner.filter(|_| kept.ends.is_none()) else {
+        let Some(owner) = owner.filter(|_| session.expires.is_none()) else {
             return false;
         };
-        let (by, now) = (self.origin.node, self.time);
-        let since = kept.awaited.as_ref().map_or(now, |awaited| awaited.since);
-        if since.plus_millis(LEAVE_MS) <= now {
+        let (claimant, now) = (self.origin.node, self.time);
+        let since = session
+            .pending_handover
+            .as_ref()
+            .map_or(now, |handover| handover.since);
+        if since.plus_millis(HANDOVER_TIMEOUT_MS) <= now {
             return false;
         }
-        let awaited = Some(Box::new(Awaited { by, since }));
+        let handover = Some(Box::new(PendingHandover {
+            requester: claimant,
+            since,
+        }));
         self.core
-            .change_session(client, |session| session.awaited = awaited);
+            .update_session(client, |session| session.pending_handover = handover);
         let (client, epoch) = (client.clone(), owner.epoch);
-        let notice = Notice::Wanted { client, epoch };
+        let notice = Notice::HandoverRequested { client, epoch };
         self.notices.push((owner.node, notice));
         true
     }
 
-    fn begin_reading_for(&mut self, client: &ClientId, node: NodeId) {
+    fn add_reader_routes(&mut self, client: &ClientId, node: NodeId) {
         let logged: Vec<TopicFilter> = self.core.logged_filters(client).collect();
         for filter in logged {
-            self.hold(node.reader(), &filter);
+            self.add_route_ref(node.reader(), &filter);
         }
     }
 
-    fn end_reading_for(&mut self, client: &ClientId, node: NodeId) {
+    fn remove_reader_routes(&mut self, client: &ClientId, node: NodeId) {
         let logged: Vec<TopicFilter> = self.core.logged_filters(client).collect();
         for filter in logged {
-            self.let_go(node.reader(), &filter);
+            self.remove_route_ref(node.reader(), &filter);
         }
     }
 
-    pub(in crate::state) fn hold(&mut self, holder: NodeId, filter: &TopicFilter) {
-        let is_held = self.view.has_route(holder, filter);
-        if self.core.sessions.hold(holder, filter, is_held) {
+    /// Adds a reference to a route, creating the route if it is the first.
+    pub(in crate::state) fn add_route_ref(&mut self, holder: NodeId, filter: &TopicFilter) {
+        let route_exists = self.view.has_route(holder, filter);
+        if self
+            .core
+            .sessions
+            .add_route_ref(holder, filter, route_exists)
+        {
             let origin = Origin {
                 node: holder,
                 incarnation: Incarnation::default(),
@@ -164,21 +203,28 @@ impl Execution<'_> {
         }
     }
 
-    pub(in crate::state) fn let_go(&mut self, holder: NodeId, filter: &TopicFilter) {
-        let is_held = self.view.has_route(holder, filter);
-        if self.core.sessions.let_go(holder, filter, is_held) {
+    /// Removes a reference to a route, deleting the route if it was the last.
+    pub(in crate::state) fn remove_route_ref(&mut self, holder: NodeId, filter: &TopicFilter) {
+        let route_exists = self.view.has_route(holder, filter);
+        if self
+            .core
+            .sessions
+            .remove_route_ref(holder, filter, route_exists)
+        {
             let (node, filter) = (holder, filter.clone());
             self.emit(Change::RouteRemoved { node, filter });
         }
     }
 
-    /// Only who serves the client under that epoch speaks for its session.
-    fn check_served(&self, client: &ClientId, epoch: Epoch) -> Result<(), Rejection> {
+    /// Checks that the sender owns the client under `epoch` and that the session exists.
+    fn check_owner(&self, client: &ClientId, epoch: Epoch) -> Result<(), Rejection> {
         let owner = self.core.owner(client);
         let is_fenced = rules::is_fenced(owner, self.origin, epoch);
-        if is_fenced && !self.planted.is(Mutant::FormerOwnersSpeak) {
-            let current = owner.map(|owner| owner.epoch);
-            return Err(Rejection::ClaimLost { current });
+        if is_fenced && !self.mutant.is(Mutant::StaleOwnerWrites) {
+            let current_epoch = owner.map(|owner| owner.epoch);
+            return Err(Rejection::ClaimLost {
+                current: current_epoch,
+            });
         }
         match self.core.rows.sessions.contains(client) {
             true => Ok(()),
@@ -189,40 +235,44 @@ impl Execution<'_> {
     pub(in crate::state) fn subscribe(
         &mut self,
         client: &ClientId,
-        wish: &SubscriptionRequest,
-    ) -> Decision {
-        self.check_served(client, wish.epoch)?;
-        let Subscription { filter, terms, .. } = &wish.subscription;
-        let before = self.core.subscription(client, filter);
-        let was_logged = before.is_some_and(|before| is_logged(filter, before.terms));
-        let is_logged = is_logged(filter, *terms);
-        let weight = PersistentSubscription::weight(client, filter);
-        if before.is_none() && !self.core.sessions.has_room_for(weight) {
+        request: &SubscriptionRequest,
+    ) -> CommandResult {
+        self.check_owner(client, request.epoch)?;
+        let Subscription { filter, params, .. } = &request.subscription;
+        let previous = self.core.subscription(client, filter);
+        let was_logged = previous.is_some_and(|previous| is_logged(filter, previous.params));
+        let is_logged = is_logged(filter, *params);
+        let size = PersistentSubscription::size(client, filter);
+        if previous.is_none() && !self.core.sessions.has_capacity_for(size) {
             return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
         }
-        if (is_logged && !was_logged || is_for_group(filter, *terms))
-            && !self.view.has_room_for(filter)
+        if (is_logged && !was_logged || is_logged_for_group(filter, *params))
+            && !self.view.has_capacity_for_route(filter)
         {
             return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
         }
-        let was_for_group = before.is_some_and(|before| is_for_group(filter, before.terms));
-        let is_same = is_logged == was_logged && is_for_group(filter, *terms) == was_for_group;
-        let since = before.filter(|_| is_same);
-        let kept = PersistentSubscription {
-            since: since.map_or(self.revision, |before| before.since),
-            terms: *terms,
+        let was_for_group =
+            previous.is_some_and(|previous| is_logged_for_group(filter, previous.params));
+        let is_same_delivery =
+            is_logged == was_logged && is_logged_for_group(filter, *params) == was_for_group;
+        let unchanged = previous.filter(|_| is_same_delivery);
+        let subscription = PersistentSubscription {
+            since: unchanged.map_or(self.revision, |previous| previous.since),
+            params: *params,
         };
-        self.core.set_subscription(client, filter, kept);
-        self.change_membership(client, filter, (before, Some(kept)));
+        self.core.set_subscription(client, filter, subscription);
+        self.update_group_membership(client, filter, (previous, Some(subscription)));
         let reader = self.core.reader(client).map(NodeId::reader);
         for holder in [NodeId::LOG].into_iter().chain(reader) {
             match (was_logged, is_logged) {
-                (false, true) => self.hold(holder, filter),
-                (true, false) => self.let_go(holder, filter),
+                (false, true) => self.add_route_ref(holder, filter),
+                (true, false) => self.remove_route_ref(holder, filter),
                 _ => {}
             }
         }
-        Ok(Reply::Subscribed { since: kept.since })
+        Ok(Reply::Subscribed {
+            since: subscription.since,
+        })
     }
 
     pub(in crate::state) fn unsubscribe(
@@ -230,131 +280,142 @@ impl Execution<'_> {
         client: &ClientId,
         epoch: Epoch,
         filter: &TopicFilter,
-    ) -> Decision {
-        self.check_served(client, epoch)?;
-        self.forget_subscription(client, filter);
+    ) -> CommandResult {
+        self.check_owner(client, epoch)?;
+        self.drop_subscription(client, filter);
         Ok(Reply::Done)
     }
 
-    fn forget_subscription(&mut self, client: &ClientId, filter: &TopicFilter) {
+    fn drop_subscription(&mut self, client: &ClientId, filter: &TopicFilter) {
         let removed = self.core.remove_subscription(client, filter);
-        self.change_membership(client, filter, (removed, None));
-        if removed.is_some_and(|kept| is_logged(filter, kept.terms)) {
-            self.let_go(NodeId::LOG, filter);
+        self.update_group_membership(client, filter, (removed, None));
+        if removed.is_some_and(|subscription| is_logged(filter, subscription.params)) {
+            self.remove_route_ref(NodeId::LOG, filter);
             if let Some(reader) = self.core.reader(client) {
-                self.let_go(reader.reader(), filter);
+                self.remove_route_ref(reader.reader(), filter);
             }
         }
     }
 
-    pub(in crate::state) fn note_progress(
+    pub(in crate::state) fn commit_cursors(
         &mut self,
         client: &ClientId,
         epoch: Epoch,
-        progress: &SessionCheckpoint,
-    ) -> Decision {
-        self.check_served(client, epoch)?;
-        let goes_back =
-            self.planted.is(Mutant::CursorsGoBack) && self.revision.get().is_multiple_of(16);
+        checkpoint: &SessionCheckpoint,
+    ) -> CommandResult {
+        self.check_owner(client, epoch)?;
+        let mutant_rewinds =
+            self.mutant.is(Mutant::CursorRegression) && self.revision.get().is_multiple_of(16);
         let time = self.time;
-        self.core.change_session(client, |session| {
-            session.advance(progress, time);
-            if goes_back {
-                let halve = |it: &mut Cursor| it.next = Offset::new(it.next.get() / 2);
-                let positions = &mut session.positions;
-                positions.change(|positions| positions.iter_mut().for_each(halve));
+        self.core.update_session(client, |session| {
+            session.apply_checkpoint(checkpoint, time);
+            if mutant_rewinds {
+                let halve = |cursor: &mut Cursor| cursor.next = Offset::new(cursor.next.get() / 2);
+                let cursors = &mut session.cursors;
+                cursors.update(|cursors| cursors.iter_mut().for_each(halve));
             }
         });
         Ok(Reply::Done)
     }
 
+    /// Starts the session's expiry timer and notifies any node that waits for a handover. Without
+    /// `expiry_s`, also releases ownership.
     pub(in crate::state) fn leave_session(
         &mut self,
         client: &ClientId,
         epoch: Epoch,
         expiry_s: Option<u32>,
-    ) -> Decision {
-        self.check_served(client, epoch)?;
-        let (time, mut awaited) = (self.time, None);
-        self.core.change_session(client, |session| {
+    ) -> CommandResult {
+        self.check_owner(client, epoch)?;
+        let (time, mut handover) = (self.time, None);
+        self.core.update_session(client, |session| {
             session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
-            session.end_after(time);
-            awaited = session.awaited.take();
+            session.start_expiry(time);
+            handover = session.pending_handover.take();
         });
-        if let Some(Awaited { by, .. }) = awaited.as_deref() {
+        if let Some(PendingHandover {
+            requester: claimant,
+            ..
+        }) = handover.as_deref()
+        {
             let client = client.clone();
-            self.notices.push((*by, Notice::Left { client }));
+            self.notices
+                .push((*claimant, Notice::HandoverComplete { client }));
         }
         if expiry_s.is_none() {
             if let Some(reader) = self.core.reader(client) {
-                self.end_reading_for(client, reader);
+                self.remove_reader_routes(client, reader);
             }
-            self.core.free(client, time);
+            self.core.orphan_client(client, time);
         }
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn pass_over(
+    pub(in crate::state) fn advance_cursors(
         &mut self,
         shard: u8,
         sessions: &[(ClientId, Offset)],
-        is_loss: bool,
-    ) -> Decision {
-        // No claim has this one: each is of an entry of its own.
-        let epoch = is_loss.then_some(Epoch::new(self.revision));
+        drops_messages: bool,
+    ) -> CommandResult {
+        // A session that loses messages gets a new epoch, which invalidates any copy its owner
+        // holds. No claim shares this epoch, since claims are in other entries.
+        let epoch = drops_messages.then_some(Epoch::new(self.revision));
         for (client, next) in sessions {
             self.core
-                .change_session(client, |session| session.pass_over(shard, *next, epoch));
+                .update_session(client, |session| session.skip_to(shard, *next, epoch));
         }
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn end_sessions(&mut self) -> Decision {
-        let late = self.time.minus_millis(ENDED_LATE_MS);
-        let (mut ended, mut bytes) = (0, 0);
-        while ended < MOST_ENDED
-            && bytes < MAX_ENDED_BYTES
-            && let Some(client) = self.core.sessions.over_by(late).cloned()
+    pub(in crate::state) fn expire_sessions(&mut self) -> CommandResult {
+        let cutoff = self.time.minus_millis(EXPIRY_GRACE_MS);
+        let (mut rows, mut bytes) = (0, 0);
+        while rows < MAX_EXPIRED_ROWS
+            && bytes < MAX_EXPIRED_BYTES
+            && let Some(client) = self.core.sessions.oldest_expired(cutoff).cloned()
         {
-            if self.goes_on(&client) {
-                ended += 1;
+            if self.extend_group_if_active(&client) {
+                rows += 1;
                 continue;
             }
             bytes += client.as_str().len() + self.core.subscription_bytes(&client);
-            ended += 1 + self.end_session(&client);
+            rows += 1 + self.delete_session(&client);
             if let Some(owner) = self.core.owner(&client).copied() {
                 let (client, epoch) = (client.clone(), owner.epoch);
                 self.notices
                     .push((owner.node, Notice::Kicked { client, epoch }));
             }
-            self.core.free(&client, self.time);
+            self.core.orphan_client(&client, self.time);
         }
         Ok(Reply::Done)
     }
 
-    /// Nothing of it is left. Whoever serves the client does so on. Says how many subscriptions it
-    /// had.
-    pub(in crate::state) fn end_session(&mut self, client: &ClientId) -> usize {
+    /// Deletes a session and its subscriptions, but leaves the client's ownership unchanged.
+    /// Returns the number of subscriptions deleted.
+    pub(in crate::state) fn delete_session(&mut self, client: &ClientId) -> usize {
         if !self.core.rows.sessions.contains(client) {
             return 0;
         }
-        let filters = self.core.subscriptions_of(client).map(|it| it.filter);
+        let filters = self
+            .core
+            .subscriptions_of(client)
+            .map(|subscription| subscription.filter);
         let filters: Vec<TopicFilter> = filters.collect();
         let count = filters.len();
         for filter in filters {
-            self.forget_subscription(client, &filter);
+            self.drop_subscription(client, &filter);
         }
         self.core.remove_session(client);
         if let Some(group) = client.to_group() {
-            self.let_go(NodeId::LOG, &group);
+            self.remove_route_ref(NodeId::LOG, &group);
         }
         count
     }
 
-    /// A life of the node has ended, and nobody there reads the log any more.
-    pub(in crate::state) fn end_reading(&mut self, node: NodeId) {
+    /// Drops all reader routes of a node whose incarnation has ended.
+    pub(in crate::state) fn drop_reader_routes(&mut self, node: NodeId) {
         let reader = node.reader();
-        self.core.sessions.forget(reader);
+        self.core.sessions.clear_route_refs(reader);
         if self.view.tables.routes_of(reader).next().is_some() {
             self.emit(Change::RoutesDropped { node: reader });
         }
@@ -374,7 +435,7 @@ impl CoreTables {
             return 0;
         }
         self.subscriptions_of(client)
-            .map(|it| PersistentSubscription::weight(client, &it.filter))
+            .map(|subscription| PersistentSubscription::size(client, &subscription.filter))
             .sum()
     }
 
@@ -392,13 +453,13 @@ impl CoreTables {
         client: &ClientId,
     ) -> impl Iterator<Item = Subscription> + use<'_> {
         let client = client.clone();
-        let from = (client.clone(), TopicFilter::least());
+        let from = (client.clone(), TopicFilter::min_value());
         let rows = self.rows.subscriptions.range(from..);
-        let rows = rows.take_while(move |((of, _), _)| *of == client);
-        rows.map(|((_, filter), kept)| Subscription {
+        let rows = rows.take_while(move |((row_client, _), _)| *row_client == client);
+        rows.map(|((_, filter), subscription)| Subscription {
             filter: filter.clone(),
-            since: kept.since,
-            terms: kept.terms,
+            since: subscription.since,
+            params: subscription.params,
         })
     }
 
@@ -408,17 +469,17 @@ impl CoreTables {
     ) -> impl Iterator<Item = TopicFilter> + use<'_> {
         let subscriptions = self.subscriptions_of(client);
         let logged = subscriptions.filter(Subscription::is_logged);
-        logged.map(|it| it.filter)
+        logged.map(|subscription| subscription.filter)
     }
 
     pub(in crate::state) fn set_subscription(
         &mut self,
         client: &ClientId,
         filter: &TopicFilter,
-        kept: PersistentSubscription,
+        subscription: PersistentSubscription,
     ) {
-        let key = (self.own_id(client), filter.clone());
-        if self.rows.subscriptions.insert(key, kept).is_none() {
+        let key = (self.intern_client_id(client), filter.clone());
+        if self.rows.subscriptions.insert(key, subscription).is_none() {
             self.sessions.add_subscription(client, filter);
         }
     }
@@ -435,27 +496,27 @@ impl CoreTables {
     }
 
     pub(in crate::state) fn set_session(&mut self, client: &ClientId, session: PersistentSession) {
-        let client = self.own_id(client);
-        if let Some(before) = self.rows.sessions.get(&client) {
-            self.sessions.remove_session(&client, before);
+        let client = self.intern_client_id(client);
+        if let Some(previous) = self.rows.sessions.get(&client) {
+            self.sessions.remove_session(&client, previous);
         }
         self.sessions.add_session(&client, &session);
         self.rows.sessions.insert(client, session);
     }
 
-    /// The same id, whose text is in memory once for all that is known of the session.
-    pub(in crate::state) fn own_id(&self, client: &ClientId) -> ClientId {
-        let own = self.rows.sessions.own_key(client);
-        own.unwrap_or(client).clone()
+    /// Returns an equal client ID that shares the allocation of the session's key, if there is one.
+    pub(in crate::state) fn intern_client_id(&self, client: &ClientId) -> ClientId {
+        let stored = self.rows.sessions.stored_key(client);
+        stored.unwrap_or(client).clone()
     }
 
-    pub(in crate::state) fn change_session(
+    pub(in crate::state) fn update_session(
         &mut self,
         client: &ClientId,
-        change: impl FnOnce(&mut PersistentSession),
+        update: impl FnOnce(&mut PersistentSession),
     ) {
         if let Some(mut session) = self.rows.sessions.get(client).cloned() {
-            change(&mut session);
+            update(&mut session);
             self.set_session(client, session);
         }
     }
@@ -472,30 +533,32 @@ impl ClusterState {
         self.core.rows.sessions.len()
     }
 
-    /// Whether there are sessions that somebody has to end.
-    pub fn has_ended_sessions(&self, now: Timestamp) -> bool {
-        let late = now.minus_millis(ENDED_LATE_MS);
-        self.core.sessions.over_by(late).is_some()
+    /// Whether any session is past its expiry and grace period, so that `ExpireSessions` should be
+    /// proposed.
+    pub fn has_expired_sessions(&self, now: Timestamp) -> bool {
+        let cutoff = now.minus_millis(EXPIRY_GRACE_MS);
+        self.core.sessions.oldest_expired(cutoff).is_some()
     }
 
-    /// All of them as they are now, to be looked at for as long as that takes.
-    pub fn kept_sessions(&self) -> SessionsSnapshot {
+    /// Takes a point-in-time copy of all sessions, which can be scanned without blocking the state
+    /// machine.
+    pub fn sessions_snapshot(&self) -> SessionsSnapshot {
         SessionsSnapshot {
             sessions: self.core.rows.sessions.clone(),
             subscriptions: self.core.rows.subscriptions.clone(),
         }
     }
 
-    /// The filters of the client's session whose messages are in the log. None if that node does
-    /// not serve it.
+    /// The session's filters that are served from the message log. `None` if `node` does not own
+    /// the client.
     pub fn logged_filters(&self, node: NodeId, client: &ClientId) -> Option<Vec<TopicFilter>> {
         self.core.owner(client).filter(|owner| owner.node == node)?;
         Some(self.core.logged_filters(client).collect())
     }
 
-    /// The entry after which the session has that subscription.
+    /// The revision at which the session subscribed to `filter`.
     pub fn subscribed_since(&self, client: &ClientId, filter: &TopicFilter) -> Option<Revision> {
-        let kept = self.core.subscription(client, filter);
-        kept.map(|kept| kept.since)
+        let subscription = self.core.subscription(client, filter);
+        subscription.map(|subscription| subscription.since)
     }
 }

@@ -1,4 +1,4 @@
-//! Join tokens: created, used, revoked.
+//! Command handlers for join tokens, the expiring credentials that admit nodes to the cluster.
 
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::event::EventKind;
@@ -6,31 +6,32 @@ use crate::cluster::rules::{self, TokenRefusal};
 use crate::cluster::token::{TOKEN_KEY_BYTES, Token, TokenRole};
 use crate::ids::{NodeId, TokenId};
 use crate::limits::{MAX_TOKEN_LIFETIME_MS, MAX_TOKENS, MIN_TOKEN_LIFETIME_MS};
-use crate::state::apply::execute::{Decision, Execution, too_large};
+use crate::state::apply::execute::{CommandResult, Execution, too_large};
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 impl Execution<'_> {
+    /// Creates a token and removes all expired ones. Repeating an identical command succeeds.
     pub(in crate::state) fn create_token(
         &mut self,
         id: TokenId,
         role: TokenRole,
         key: &[u8; TOKEN_KEY_BYTES],
         lifetime_ms: u64,
-    ) -> Decision {
+    ) -> CommandResult {
         if !(MIN_TOKEN_LIFETIME_MS..=MAX_TOKEN_LIFETIME_MS).contains(&lifetime_ms) {
-            return Err(Rejection::TokenLifetime);
+            return Err(Rejection::InvalidTokenLifetime);
         }
         let tokens = &self.core.rows.tokens;
-        if let Some(present) = tokens
+        if let Some(existing) = tokens
             .get(&id)
             .filter(|token| !token.has_expired(self.time))
         {
-            let is_same = present.role == role
-                && present.key == *key
-                && present.expires == present.created.plus_millis(lifetime_ms);
+            let is_same = existing.role == role
+                && existing.key == *key
+                && existing.expires == existing.created.plus_millis(lifetime_ms);
             return match is_same {
                 true => Ok(Reply::Done),
-                false => Err(Rejection::TokenTaken { id }),
+                false => Err(Rejection::TokenIdInUse { id }),
             };
         }
         let expired: Vec<TokenId> = tokens
@@ -53,32 +54,39 @@ impl Execution<'_> {
             used_by: None,
         };
         self.core.rows.tokens.insert(id, token);
-        self.record(EventKind::TokenCreated { id, role });
+        self.record_event(EventKind::TokenCreated { id, role });
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn revoke_token(&mut self, id: TokenId) -> Decision {
+    pub(in crate::state) fn revoke_token(&mut self, id: TokenId) -> CommandResult {
         let removed = self.core.rows.tokens.remove(&id);
         removed.ok_or(Rejection::Token(TokenRefusal::Unknown))?;
-        self.record(EventKind::TokenRevoked { id });
+        self.record_event(EventKind::TokenRevoked { id });
         Ok(Reply::Done)
     }
 
-    pub(in crate::state) fn check_admission(
+    /// Validates a join token. Other kinds of credential are verified before the command is
+    /// proposed.
+    pub(in crate::state) fn check_credential(
         &self,
         candidate: &Candidate,
-        admission: JoinCredential,
+        credential: JoinCredential,
     ) -> Result<(), Rejection> {
-        let JoinCredential::Token(id) = admission else {
+        let JoinCredential::Token(id) = credential else {
             return Ok(());
         };
         let token = self.core.rows.tokens.get(&id);
         rules::check_token(token, candidate, self.time).map_err(Rejection::Token)
     }
 
-    /// A core's token admits nobody else from now on.
-    pub(in crate::state) fn use_admission(&mut self, node: NodeId, admission: JoinCredential) {
-        let JoinCredential::Token(id) = admission else {
+    /// Marks a token for core nodes as used by `node`, so that it admits no other node. Other
+    /// credentials are reusable.
+    pub(in crate::state) fn consume_credential(
+        &mut self,
+        node: NodeId,
+        credential: JoinCredential,
+    ) {
+        let JoinCredential::Token(id) = credential else {
             return;
         };
         let tokens = &mut self.core.rows.tokens;

@@ -1,7 +1,7 @@
-//! The pieces of a snapshot and their order.
+//! The chunks of a cluster state snapshot, and validation of their order.
 //!
 //! ```text
-//! Head(revision, chain, time, cluster, voters) Members* Routes* ... Subscriptions* End(digest)
+//! Header Members* Routes* ... Subscriptions* End(digest)
 //! ```
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -24,13 +24,14 @@ use crate::state::snapshot::restore::RestoreError;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-pub(in crate::state) const CHUNK: Format = Format::new(*b"QSNP", 1);
+pub(in crate::state) const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 1);
 
+/// One frame of a snapshot. The variant order is part of the disk and wire format.
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub(in crate::state) enum Chunk {
-    Head {
+    Header {
         revision: Revision,
-        chain: Digest,
+        chain_hash: Digest,
         time: Timestamp,
         cluster: Option<Cluster>,
         voters: Vec<NodeId>,
@@ -54,67 +55,66 @@ pub(in crate::state) enum Chunk {
     Subscriptions(Vec<((ClientId, TopicFilter), PersistentSubscription)>),
 }
 
-/// Checks the chunks of a snapshot one by one, as they arrive, without keeping
-/// them. What passes is readable and complete; whether its rows agree with its
-/// digest and each other is seen when it is restored.
+/// Checks the chunks of a snapshot as they arrive, without storing them. It verifies that the
+/// snapshot is decodable and complete; the digest and the invariants are checked on restore.
 #[derive(Debug, Default)]
 pub struct ChunkValidator {
     order: ChunkOrder,
     revision: Revision,
 }
 
-/// One head, then rows, then one end.
+/// Enforces the chunk order: one header, any number of row chunks, one end chunk.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkOrder {
-    taken: usize,
+    chunks_seen: usize,
     has_ended: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChunkKind {
-    Head,
+    Header,
     Rows,
     End,
 }
 
 impl ChunkValidator {
-    pub fn take(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let kind = if self.order.taken == 0 {
-            self.read_head(bytes)
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let kind = if self.order.chunks_seen == 0 {
+            self.read_header(bytes)
         } else {
-            frame::view::<Chunk, _>(CHUNK, bytes, ArchivedChunk::kind)
+            frame::with_archived::<Chunk, _>(CHUNK_FORMAT, bytes, ArchivedChunk::kind)
         };
         self.order
-            .take(kind.map_err(|source| self.order.unreadable(source))?)
+            .push(kind.map_err(|source| self.order.decode_error(source))?)
     }
 
-    fn read_head(&mut self, bytes: &[u8]) -> Result<ChunkKind, FrameError> {
-        let chunk = frame::open::<Chunk>(CHUNK, bytes)?;
-        if let Chunk::Head { revision, .. } = chunk {
+    fn read_header(&mut self, bytes: &[u8]) -> Result<ChunkKind, FrameError> {
+        let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes)?;
+        if let Chunk::Header { revision, .. } = chunk {
             self.revision = revision;
         }
         Ok(chunk.kind())
     }
 
-    /// The revision of the state, if nothing of it is missing.
+    /// Returns the snapshot's revision, or an error if chunks are missing.
     pub fn finish(&self) -> Result<Revision, RestoreError> {
         self.order.finish().map(|()| self.revision)
     }
 }
 
 impl ChunkOrder {
-    pub(crate) fn take(&mut self, kind: ChunkKind) -> Result<(), RestoreError> {
-        let expected = match (self.taken, self.has_ended, kind) {
-            (0, _, ChunkKind::Head) | (1.., false, ChunkKind::Rows | ChunkKind::End) => None,
-            (0, _, _) => Some("the head"),
-            (_, true, _) => Some("nothing"),
+    pub(crate) fn push(&mut self, kind: ChunkKind) -> Result<(), RestoreError> {
+        let expected = match (self.chunks_seen, self.has_ended, kind) {
+            (0, _, ChunkKind::Header) | (1.., false, ChunkKind::Rows | ChunkKind::End) => None,
+            (0, _, _) => Some("the header"),
+            (_, true, _) => Some("no more chunks"),
             _ => Some("a table"),
         };
         if let Some(expected) = expected {
-            let index = self.taken;
+            let index = self.chunks_seen;
             return Err(RestoreError::OutOfOrder { index, expected });
         }
-        self.taken += 1;
+        self.chunks_seen += 1;
         self.has_ended = kind == ChunkKind::End;
         Ok(())
     }
@@ -123,8 +123,9 @@ impl ChunkOrder {
         self.has_ended.then_some(()).ok_or(RestoreError::Incomplete)
     }
 
-    pub(crate) fn unreadable(&self, source: FrameError) -> RestoreError {
-        let index = self.taken;
+    /// Wraps a decoding error with the index of the current chunk.
+    pub(crate) fn decode_error(&self, source: FrameError) -> RestoreError {
+        let index = self.chunks_seen;
         RestoreError::Chunk { index, source }
     }
 }
@@ -132,7 +133,7 @@ impl ChunkOrder {
 impl ArchivedChunk {
     fn kind(&self) -> ChunkKind {
         match self {
-            Self::Head { .. } => ChunkKind::Head,
+            Self::Header { .. } => ChunkKind::Header,
             Self::End { .. } => ChunkKind::End,
             _ => ChunkKind::Rows,
         }
@@ -142,7 +143,7 @@ impl ArchivedChunk {
 impl Chunk {
     pub(in crate::state) fn kind(&self) -> ChunkKind {
         match self {
-            Self::Head { .. } => ChunkKind::Head,
+            Self::Header { .. } => ChunkKind::Header,
             Self::End { .. } => ChunkKind::End,
             _ => ChunkKind::Rows,
         }

@@ -1,13 +1,14 @@
-//! From the chunks of a snapshot to a state.
+//! Rebuilds the cluster state, or its view alone, from the chunks of a snapshot, and verifies the
+//! result against the snapshot's digest.
 
 use crate::ids::{Digest, NodeId, Revision};
 use crate::protocol::frame;
 use crate::protocol::frame::FrameError;
 use crate::session::client_id::ClientId;
-use crate::state::consistency::broken_rule;
+use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
 use crate::state::schema::RouteKey;
-use crate::state::snapshot::chunk::{CHUNK, Chunk, ChunkOrder};
+use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder};
 use crate::state::table::{Schema, Table};
 use crate::state::view::{ClusterView, ViewTables};
 use crate::state::{ClusterState, Progress};
@@ -15,94 +16,94 @@ use crate::topic::filter::TopicFilter;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    #[error("chunk {index} of the snapshot: {source}")]
+    #[error("cannot decode snapshot chunk {index}: {source}")]
     Chunk { index: usize, source: FrameError },
-    #[error("chunk {index} of the snapshot does not belong there: {expected} was expected")]
+    #[error("snapshot chunk {index} is out of order: expected {expected}")]
     OutOfOrder {
         index: usize,
         expected: &'static str,
     },
     #[error("the snapshot ends before its last chunk")]
     Incomplete,
-    #[error("the snapshot's digest is {found}, its rows give {computed}; it is corrupt")]
-    DigestMismatch { found: Digest, computed: Digest },
-    #[error("the snapshot contradicts itself: {detail}")]
-    Contradiction { detail: String },
+    #[error("the snapshot is corrupt: its digest is {recorded}, but its rows hash to {computed}")]
+    DigestMismatch { recorded: Digest, computed: Digest },
+    #[error("the snapshot is inconsistent: {detail}")]
+    Inconsistent { detail: String },
 }
 
 impl ClusterState {
-    /// The state that an image was made of. Nothing is returned unless every
-    /// chunk is there, in order, the digest of all rows is the image's, and the
-    /// rows agree with each other.
+    /// Rebuilds a state from a snapshot. Fails unless all chunks are present and in order, the rows
+    /// match the snapshot's digest, and the invariants between tables hold.
     pub fn restore(
         hash_seed: u64,
         chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Self, RestoreError> {
-        let mut restoring = Restoring::default();
+        let mut restorer = Restorer::default();
         for bytes in chunks {
-            let chunk = frame::open(CHUNK, bytes.as_ref());
-            let chunk = chunk.map_err(|source| restoring.order.unreadable(source))?;
-            restoring.take(chunk)?;
+            let chunk = frame::decode(CHUNK_FORMAT, bytes.as_ref());
+            let chunk = chunk.map_err(|source| restorer.order.decode_error(source))?;
+            restorer.push(chunk)?;
         }
-        restoring.finish(hash_seed)
+        restorer.finish(hash_seed)
     }
 }
 
-/// A view that is restored from the pieces of [`ClusterState::view_image`], as they come.
+/// Rebuilds a view from the chunks of [`ClusterState::view_snapshot`] as they arrive.
 #[derive(Default)]
-pub struct RestoringView(Restoring);
+pub struct RestoringView(Restorer);
 
-/// A view, and where it is in the log.
+/// A restored view with its position in the Raft log.
 #[derive(Debug)]
 pub struct RestoredView {
     pub view: ClusterView,
     pub revision: Revision,
-    pub chain: Digest,
+    pub chain_hash: Digest,
     pub digest: Digest,
 }
 
 impl RestoringView {
-    pub fn take(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let chunk = frame::open(CHUNK, bytes);
-        let chunk = chunk.map_err(|source| self.0.order.unreadable(source))?;
-        self.0.take(chunk)
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let chunk = frame::decode(CHUNK_FORMAT, bytes);
+        let chunk = chunk.map_err(|source| self.0.order.decode_error(source))?;
+        self.0.push(chunk)
     }
 
     pub fn finish(self, hash_seed: u64) -> Result<RestoredView, RestoreError> {
-        let restoring = self.0;
-        restoring.order.finish()?;
-        let (found, computed) = (restoring.digest, restoring.view.digest());
-        if found != computed {
-            return Err(RestoreError::DigestMismatch { found, computed });
+        let restorer = self.0;
+        restorer.order.finish()?;
+        let (recorded, computed) = (restorer.digest, restorer.view.digest());
+        if recorded != computed {
+            return Err(RestoreError::DigestMismatch { recorded, computed });
         }
-        let mut view = ClusterView::from_tables(restoring.view, hash_seed);
-        view.advance(restoring.progress.revision);
+        let mut view = ClusterView::from_tables(restorer.view, hash_seed);
+        view.advance(restorer.progress.revision);
         Ok(RestoredView {
             view,
-            revision: restoring.progress.revision,
-            chain: restoring.progress.chain,
+            revision: restorer.progress.revision,
+            chain_hash: restorer.progress.chain_hash,
             digest: computed,
         })
     }
 }
 
-/// A restore in progress.
+/// Accumulates the rows of a snapshot.
 #[derive(Default)]
-struct Restoring {
+struct Restorer {
     order: ChunkOrder,
     progress: Progress,
     view: ViewTables,
     core: CoreRows,
+    /// The digest recorded in the end chunk.
     digest: Digest,
 }
 
-impl Restoring {
-    fn take(&mut self, chunk: Chunk) -> Result<(), RestoreError> {
-        self.order.take(chunk.kind())?;
+impl Restorer {
+    fn push(&mut self, chunk: Chunk) -> Result<(), RestoreError> {
+        self.order.push(chunk.kind())?;
         match chunk {
-            Chunk::Head {
+            Chunk::Header {
                 revision,
-                chain,
+                chain_hash,
                 time,
                 cluster,
                 voters,
@@ -111,32 +112,32 @@ impl Restoring {
                 self.core.voters = voters.into_iter().collect();
                 self.progress = Progress {
                     revision,
-                    chain,
+                    chain_hash,
                     time,
                 };
             }
-            Chunk::Members(rows) => fill(&mut self.view.members, rows),
+            Chunk::Members(rows) => insert_rows(&mut self.view.members, rows),
             Chunk::Routes(rows) => {
                 for (key, incarnation) in rows {
                     self.view.routes.insert(key, incarnation);
                 }
             }
-            Chunk::Retained(rows) => fill(&mut self.view.retained, rows),
-            Chunk::Bans(rows) => fill(&mut self.view.bans, rows),
-            Chunk::Settings(rows) => fill(&mut self.view.settings, rows),
-            Chunk::Owners(rows) => fill(&mut self.core.owners, rows),
-            Chunk::Tombstones(rows) => fill(&mut self.core.tombstones, rows),
-            Chunk::Requests(rows) => fill(&mut self.core.requests, rows),
-            Chunk::Tokens(rows) => fill(&mut self.core.tokens, rows),
-            Chunk::Authorities(rows) => fill(&mut self.core.authorities, rows),
-            Chunk::Events(rows) => fill(&mut self.core.events, rows),
-            Chunk::Wills(rows) => fill(&mut self.core.wills, rows),
-            Chunk::Sessions(rows) => fill(&mut self.core.sessions, rows),
+            Chunk::Retained(rows) => insert_rows(&mut self.view.retained, rows),
+            Chunk::Bans(rows) => insert_rows(&mut self.view.bans, rows),
+            Chunk::Settings(rows) => insert_rows(&mut self.view.settings, rows),
+            Chunk::Owners(rows) => insert_rows(&mut self.core.owners, rows),
+            Chunk::Tombstones(rows) => insert_rows(&mut self.core.tombstones, rows),
+            Chunk::Requests(rows) => insert_rows(&mut self.core.requests, rows),
+            Chunk::Tokens(rows) => insert_rows(&mut self.core.tokens, rows),
+            Chunk::Authorities(rows) => insert_rows(&mut self.core.authorities, rows),
+            Chunk::Events(rows) => insert_rows(&mut self.core.events, rows),
+            Chunk::Wills(rows) => insert_rows(&mut self.core.wills, rows),
+            Chunk::Sessions(rows) => insert_rows(&mut self.core.sessions, rows),
             Chunk::Subscriptions(rows) => {
-                for ((client, filter), kept) in rows {
+                for ((client, filter), subscription) in rows {
                     self.core
                         .subscriptions
-                        .insert(self.own(client, filter), kept);
+                        .insert(self.intern_key(client, filter), subscription);
                 }
             }
             Chunk::End { digest } => self.digest = digest,
@@ -144,27 +145,28 @@ impl Restoring {
         Ok(())
     }
 
-    /// The same texts, which are in memory already.
-    fn own(&self, client: ClientId, filter: TopicFilter) -> (ClientId, TopicFilter) {
-        let known_client = self.core.sessions.own_key(&client).cloned();
+    /// Returns a subscription key that shares the allocations of the session and route already
+    /// restored.
+    fn intern_key(&self, client: ClientId, filter: TopicFilter) -> (ClientId, TopicFilter) {
+        let stored_client = self.core.sessions.stored_key(&client).cloned();
         let route = RouteKey {
             node: NodeId::LOG,
             filter,
         };
-        let known_route = self.view.routes.own_key(&route).cloned();
-        let filter = known_route.unwrap_or(route).filter;
-        (known_client.unwrap_or(client), filter)
+        let stored_route = self.view.routes.stored_key(&route).cloned();
+        let filter = stored_route.unwrap_or(route).filter;
+        (stored_client.unwrap_or(client), filter)
     }
 
     fn finish(self, hash_seed: u64) -> Result<ClusterState, RestoreError> {
         self.order.finish()?;
-        let found = self.digest;
+        let recorded = self.digest;
         let computed = self.view.digest().with(self.core.digest());
-        if found != computed {
-            return Err(RestoreError::DigestMismatch { found, computed });
+        if recorded != computed {
+            return Err(RestoreError::DigestMismatch { recorded, computed });
         }
-        if let Some(detail) = broken_rule(&self.progress, &self.view, &self.core) {
-            return Err(RestoreError::Contradiction { detail });
+        if let Some(detail) = find_violation(&self.progress, &self.view, &self.core) {
+            return Err(RestoreError::Inconsistent { detail });
         }
         let mut view = ClusterView::from_tables(self.view, hash_seed);
         view.advance(self.progress.revision);
@@ -177,7 +179,7 @@ impl Restoring {
     }
 }
 
-fn fill<S: Schema>(table: &mut Table<S>, rows: Vec<(S::Key, S::Value)>) {
+fn insert_rows<S: Schema>(table: &mut Table<S>, rows: Vec<(S::Key, S::Value)>) {
     for (key, value) in rows {
         table.insert(key, value);
     }
@@ -196,14 +198,14 @@ mod tests {
     use crate::session::owner::Owner;
     use crate::state::change::Change;
 
-    fn token(role: TokenRole, user: Option<u64>) -> Token {
+    fn token(role: TokenRole, used_by: Option<u64>) -> Token {
         Token {
             role,
             key: [0; 32],
             created: Timestamp::new(1),
             created_by: NodeId::new(1),
             expires: Timestamp::new(2),
-            used_by: user.map(NodeId::new),
+            used_by: used_by.map(NodeId::new),
         }
     }
 
@@ -224,26 +226,27 @@ mod tests {
     fn set_event(state: &mut ClusterState, index: u32, revision: u64) {
         let event = Event {
             time: Timestamp::new(1),
-            by: None,
-            what: EventKind::AuthorityAdded { serial: 1 },
+            requested_by: None,
+            kind: EventKind::AuthorityAdded { serial: 1 },
         };
         let key = (Revision::new(revision), index);
         state.core.rows.events.insert(key, event);
     }
 
-    fn set_slot(state: &mut ClusterState, id: u64, roles: Roles, election_slot: Option<u32>) {
+    fn set_member(state: &mut ClusterState, id: u64, roles: Roles, election_slot: Option<u32>) {
         let name = format!("core{id}@host");
-        state.view.fold(&Change::MemberSet(Member {
+        state.view.apply_change(&Change::MemberSet(Member {
             roles,
             election_slot,
             ..member(id, &name)
         }));
     }
 
-    /// A digest is right for any rows; these were never applied anywhere.
+    /// Each corruption bypasses `apply`, so the digest is valid and only the invariant check can
+    /// detect it.
     #[test]
-    fn a_snapshot_whose_rows_contradict_each_other_is_refused() {
-        let contradicts: [fn(&mut ClusterState); 14] = [
+    fn inconsistent_snapshot_is_rejected() {
+        let corruptions: [fn(&mut ClusterState); 14] = [
             |state| {
                 let tombstones = &mut state.core.rows.tombstones;
                 tombstones.insert(NodeId::new(1), Revision::new(1));
@@ -262,11 +265,13 @@ mod tests {
                     incarnation: Incarnation::new(7),
                 };
                 let filter = TopicFilter::new("a").unwrap();
-                state.view.fold(&Change::RouteAdded { origin, filter });
+                state
+                    .view
+                    .apply_change(&Change::RouteAdded { origin, filter });
             },
-            |state| set_slot(state, 2, Roles::Core, Some(0)),
-            |state| set_slot(state, 2, Roles::Both, None),
-            |state| set_slot(state, 2, Roles::Replicant, Some(1)),
+            |state| set_member(state, 2, Roles::Core, Some(0)),
+            |state| set_member(state, 2, Roles::Both, None),
+            |state| set_member(state, 2, Roles::Replicant, Some(1)),
             |state| set_token(state, 1, token(TokenRole::Core, Some(9))),
             |state| set_token(state, 1, token(TokenRole::Replicant, Some(1))),
             |state| {
@@ -279,22 +284,22 @@ mod tests {
             |state| set_event(state, 0, 1),
             |state| (0..=MAX_EVENTS as u32).for_each(|index| set_event(state, index, 0)),
         ];
-        let restored = |state: &ClusterState| {
-            let mut image = state.image();
-            let chunks: Vec<_> = std::iter::from_fn(|| image.next_chunk()).collect();
+        let round_trip = |state: &ClusterState| {
+            let mut snapshot = state.snapshot();
+            let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
             ClusterState::restore(1, &chunks)
         };
-        for contradict in contradicts {
+        for corrupt in corruptions {
             let mut state = ClusterState::new(7);
-            set_slot(&mut state, 1, Roles::Core, Some(0));
-            set_slot(&mut state, 3, Roles::Replicant, None);
+            set_member(&mut state, 1, Roles::Core, Some(0));
+            set_member(&mut state, 3, Roles::Replicant, None);
             set_token(&mut state, 3, token(TokenRole::Core, Some(1)));
-            assert!(restored(&state).is_ok());
-            contradict(&mut state);
-            let refused = restored(&state).unwrap_err();
+            assert!(round_trip(&state).is_ok());
+            corrupt(&mut state);
+            let error = round_trip(&state).unwrap_err();
             assert!(
-                matches!(refused, RestoreError::Contradiction { .. }),
-                "{refused}"
+                matches!(error, RestoreError::Inconsistent { .. }),
+                "{error}"
             );
         }
     }

@@ -1,4 +1,5 @@
-//! Snapshots: a state at one revision, in chunks of bounded size.
+//! Encodes the cluster state at one revision as a snapshot, table by table, in chunks of bounded
+//! size.
 
 use crate::cluster::ban::BanSubject;
 use crate::ids::{Digest, NodeId, Revision, TokenId};
@@ -7,35 +8,36 @@ use crate::session::client_id::ClientId;
 use crate::state::Progress;
 use crate::state::core_tables::CoreRows;
 use crate::state::schema::{RouteKey, Routes};
-use crate::state::snapshot::chunk::{CHUNK, Chunk};
+use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk};
 use crate::state::table::{Schema, Table};
 use crate::state::view::ViewTables;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-/// What a chunk holds at least before it is closed; one row may be larger.
+/// A chunk is closed once its rows reach this size, so it may exceed it by one row.
 pub(crate) const CHUNK_BYTES: usize = 96 * 1024;
 
-/// A point-in-time copy of a state that is written out piece by piece.
+/// A point-in-time copy of the state that is encoded one chunk at a time.
 #[derive(Debug)]
 pub struct StateSnapshot {
     scope: Scope,
     progress: Progress,
     view: ViewTables,
     core: CoreRows,
-    next: Option<Stage>,
+    next_stage: Option<Stage>,
 }
 
+/// Whether a snapshot covers all tables or only those of the view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {
     All,
     View,
 }
 
-/// Where the next chunk starts: after the given key of that table.
+/// The next chunk to write. Table stages hold the last key written, if any.
 #[derive(Clone, Debug)]
 enum Stage {
-    Head,
+    Header,
     Members(Option<NodeId>),
     Routes(Option<RouteKey>),
     Retained(Option<TopicName>),
@@ -45,6 +47,7 @@ enum Stage {
     End,
 }
 
+/// The stages for the tables that are not part of the view.
 #[derive(Clone, Debug)]
 enum CoreStage {
     Owners(Option<ClientId>),
@@ -65,12 +68,13 @@ impl StateSnapshot {
             progress,
             view,
             core,
-            next: Some(Stage::Head),
+            next_stage: Some(Stage::Header),
         }
     }
 
-    /// What replicants may know, and no more.
-    pub(in crate::state) fn of_view(progress: Progress, view: ViewTables) -> Self {
+    /// A snapshot of the view alone, for nodes outside Raft. It omits the core-only tables, which
+    /// include the CA key.
+    pub(in crate::state) fn view_only(progress: Progress, view: ViewTables) -> Self {
         Self {
             scope: Scope::View,
             ..Self::new(progress, view, CoreRows::default())
@@ -88,54 +92,59 @@ impl StateSnapshot {
         }
     }
 
-    /// Whether the last chunk was taken.
-    pub fn is_over(&self) -> bool {
-        self.next.is_none()
+    /// Whether the last chunk has been produced.
+    pub fn is_finished(&self) -> bool {
+        self.next_stage.is_none()
     }
 
-    /// The next chunk, sealed; none after the last one.
+    /// Encodes the next chunk. Returns `None` after the last one.
     pub fn next_chunk(&mut self) -> Option<Vec<u8>> {
         loop {
-            let stage = self.next.take()?;
-            let (chunk, next) = self.chunk_at(stage);
-            self.next = next;
+            let stage = self.next_stage.take()?;
+            let (chunk, next_stage) = self.chunk_at(stage);
+            self.next_stage = next_stage;
             if let Some(chunk) = chunk {
-                return Some(frame::seal(CHUNK, &chunk));
+                return Some(frame::encode(CHUNK_FORMAT, &chunk));
             }
         }
     }
 
-    /// The chunk of a stage, none where its table is exhausted, and the stage
-    /// that follows.
+    /// Returns the chunk for `stage`, or `None` if its table is exhausted, and the next stage.
     fn chunk_at(&self, stage: Stage) -> (Option<Chunk>, Option<Stage>) {
         use Stage as S;
         let view = &self.view;
         match stage {
-            S::Head => (Some(self.head()), Some(S::Members(None))),
-            S::Members(last) => cut(
+            S::Header => (Some(self.header()), Some(S::Members(None))),
+            S::Members(last_key) => table_chunk(
                 &view.members,
-                last,
+                last_key,
                 Chunk::Members,
                 S::Members,
                 S::Routes(None),
             ),
-            S::Routes(last) => cut_rows::<Routes>(
-                view.routes.rows_after(last.as_ref(), CHUNK_BYTES),
+            S::Routes(last_key) => rows_to_chunk::<Routes>(
+                view.routes.rows_after(last_key.as_ref(), CHUNK_BYTES),
                 Chunk::Routes,
                 S::Routes,
                 S::Retained(None),
             ),
-            S::Retained(last) => cut(
+            S::Retained(last_key) => table_chunk(
                 &view.retained,
-                last,
+                last_key,
                 Chunk::Retained,
                 S::Retained,
                 S::Bans(None),
             ),
-            S::Bans(last) => cut(&view.bans, last, Chunk::Bans, S::Bans, S::Settings(None)),
-            S::Settings(last) => cut(
+            S::Bans(last_key) => table_chunk(
+                &view.bans,
+                last_key,
+                Chunk::Bans,
+                S::Bans,
+                S::Settings(None),
+            ),
+            S::Settings(last_key) => table_chunk(
                 &view.settings,
-                last,
+                last_key,
                 Chunk::Settings,
                 S::Settings,
                 match self.scope {
@@ -155,76 +164,76 @@ impl StateSnapshot {
         use CoreStage as C;
         let core = &self.core;
         match stage {
-            C::Owners(last) => cut(
+            C::Owners(last_key) => table_chunk(
                 &core.owners,
-                last,
+                last_key,
                 Chunk::Owners,
-                |last| Stage::Core(C::Owners(last)),
+                |last_key| Stage::Core(C::Owners(last_key)),
                 Stage::Core(C::Tombstones(None)),
             ),
-            C::Tombstones(last) => cut(
+            C::Tombstones(last_key) => table_chunk(
                 &core.tombstones,
-                last,
+                last_key,
                 Chunk::Tombstones,
-                |last| Stage::Core(C::Tombstones(last)),
+                |last_key| Stage::Core(C::Tombstones(last_key)),
                 Stage::Core(C::Requests(None)),
             ),
-            C::Requests(last) => cut(
+            C::Requests(last_key) => table_chunk(
                 &core.requests,
-                last,
+                last_key,
                 Chunk::Requests,
-                |last| Stage::Core(C::Requests(last)),
+                |last_key| Stage::Core(C::Requests(last_key)),
                 Stage::Core(C::Tokens(None)),
             ),
-            C::Tokens(last) => cut(
+            C::Tokens(last_key) => table_chunk(
                 &core.tokens,
-                last,
+                last_key,
                 Chunk::Tokens,
-                |last| Stage::Core(C::Tokens(last)),
+                |last_key| Stage::Core(C::Tokens(last_key)),
                 Stage::Core(C::Authorities(None)),
             ),
-            C::Authorities(last) => cut(
+            C::Authorities(last_key) => table_chunk(
                 &core.authorities,
-                last,
+                last_key,
                 Chunk::Authorities,
-                |last| Stage::Core(C::Authorities(last)),
+                |last_key| Stage::Core(C::Authorities(last_key)),
                 Stage::Core(C::Events(None)),
             ),
-            C::Events(last) => cut(
+            C::Events(last_key) => table_chunk(
                 &core.events,
-                last,
+                last_key,
                 Chunk::Events,
-                |last| Stage::Core(C::Events(last)),
+                |last_key| Stage::Core(C::Events(last_key)),
                 Stage::Core(C::Wills(None)),
             ),
-            C::Wills(last) => cut(
+            C::Wills(last_key) => table_chunk(
                 &core.wills,
-                last,
+                last_key,
                 Chunk::Wills,
-                |last| Stage::Core(C::Wills(last)),
+                |last_key| Stage::Core(C::Wills(last_key)),
                 Stage::Core(C::Sessions(None)),
             ),
-            C::Sessions(last) => cut(
+            C::Sessions(last_key) => table_chunk(
                 &core.sessions,
-                last,
+                last_key,
                 Chunk::Sessions,
-                |last| Stage::Core(C::Sessions(last)),
+                |last_key| Stage::Core(C::Sessions(last_key)),
                 Stage::Core(C::Subscriptions(None)),
             ),
-            C::Subscriptions(last) => cut(
+            C::Subscriptions(last_key) => table_chunk(
                 &core.subscriptions,
-                last,
+                last_key,
                 Chunk::Subscriptions,
-                |last| Stage::Core(C::Subscriptions(last)),
+                |last_key| Stage::Core(C::Subscriptions(last_key)),
                 Stage::End,
             ),
         }
     }
 
-    fn head(&self) -> Chunk {
-        Chunk::Head {
+    fn header(&self) -> Chunk {
+        Chunk::Header {
             revision: self.progress.revision,
-            chain: self.progress.chain,
+            chain_hash: self.progress.chain_hash,
             time: self.progress.time,
             cluster: self.view.cluster.clone(),
             voters: self.core.voters.iter().copied().collect(),
@@ -234,28 +243,31 @@ impl StateSnapshot {
 
 type Rows<S> = Vec<(<S as Schema>::Key, <S as Schema>::Value)>;
 
-fn cut<S: Schema>(
+/// Takes the next chunk of rows from `table`, starting after `last_key`.
+fn table_chunk<S: Schema>(
     table: &Table<S>,
-    last: Option<S::Key>,
-    chunk: fn(Rows<S>) -> Chunk,
-    again: fn(Option<S::Key>) -> Stage,
-    following: Stage,
+    last_key: Option<S::Key>,
+    make_chunk: fn(Rows<S>) -> Chunk,
+    resume_stage: fn(Option<S::Key>) -> Stage,
+    next_table: Stage,
 ) -> (Option<Chunk>, Option<Stage>) {
-    let rows = table.rows_after(last.as_ref(), CHUNK_BYTES);
-    cut_rows::<S>(rows, chunk, again, following)
+    let rows = table.rows_after(last_key.as_ref(), CHUNK_BYTES);
+    rows_to_chunk::<S>(rows, make_chunk, resume_stage, next_table)
 }
 
-fn cut_rows<S: Schema>(
+/// Wraps `rows` in a chunk and resumes after the last of them. If there are none, moves on to
+/// `next_table`.
+fn rows_to_chunk<S: Schema>(
     rows: Rows<S>,
-    chunk: fn(Rows<S>) -> Chunk,
-    again: fn(Option<S::Key>) -> Stage,
-    following: Stage,
+    make_chunk: fn(Rows<S>) -> Chunk,
+    resume_stage: fn(Option<S::Key>) -> Stage,
+    next_table: Stage,
 ) -> (Option<Chunk>, Option<Stage>) {
     match rows.last() {
-        None => (None, Some(following)),
+        None => (None, Some(next_table)),
         Some((key, _)) => {
-            let next = again(Some(key.clone()));
-            (Some(chunk(rows)), Some(next))
+            let next_stage = resume_stage(Some(key.clone()));
+            (Some(make_chunk(rows)), Some(next_stage))
         }
     }
 }

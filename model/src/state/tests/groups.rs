@@ -1,23 +1,29 @@
-//! The log keeps messages for groups that have a member whose session is kept.
+//! Tests of shared subscription groups in the cluster state. The message log stores messages for a
+//! group that has a member with a persistent session and QoS above 0.
 
-use super::harness::{Cluster, claim, client, filter, route};
-use super::sessions::{enter, entered, leave, reader, subscribe, targets, wish};
+use super::harness::{TestCluster, add_route, claim, client, filter};
+use super::sessions::{
+    claim_session, expect_grant, leave_session, reader_target, session_request, subscribe, targets,
+};
 use super::*;
 use crate::ids::{Epoch, Offset};
 use crate::retained::QoS;
 
-const SHARED: &str = "$share/g/t";
+const SHARED_FILTER: &str = "$share/g/t";
 
-fn member(cluster: &mut Cluster, name: &str, qos: QoS) -> u64 {
-    let epoch = entered(cluster.one(1, 1, enter(name, wish(None, 60)))).epoch;
+/// Creates a persistent session that subscribes to the group, and returns its epoch.
+fn add_member(cluster: &mut TestCluster, name: &str, qos: QoS) -> u64 {
+    let epoch =
+        expect_grant(cluster.execute(1, 1, claim_session(name, session_request(None, 60)))).epoch;
     let epoch = epoch.revision().get();
-    let subscribed = cluster.one(1, 1, subscribe(name, epoch, SHARED, qos));
+    let subscribed = cluster.execute(1, 1, subscribe(name, epoch, SHARED_FILTER, qos));
     assert!(matches!(subscribed, Reply::Subscribed { .. }));
     epoch
 }
 
-fn stand(cluster: &Cluster) -> Option<(u64, u64)> {
-    let group = cluster.state.group(&filter(SHARED), 0)?;
+/// The revision at which the group was created and its cursor in shard 0, if the group exists.
+fn group_position(cluster: &TestCluster) -> Option<(u64, u64)> {
+    let group = cluster.state.group_cursor(&filter(SHARED_FILTER), 0)?;
     Some((group.since.get(), group.next.get()))
 }
 
@@ -25,88 +31,95 @@ fn unsubscribe(name: &str, epoch: u64) -> Command {
     Command::Unsubscribe {
         client: client(name),
         epoch: Epoch::new(Revision::new(epoch)),
-        filter: filter(SHARED),
+        filter: filter(SHARED_FILTER),
     }
 }
 
 #[test]
-fn a_group_is_kept_as_long_as_it_has_members() {
-    let mut cluster = Cluster::formed();
-    member(&mut cluster, "live", QoS::AtMostOnce);
-    assert_eq!(stand(&cluster), None);
-    let epoch = member(&mut cluster, "a", QoS::AtLeastOnce);
-    let began = cluster.state.revision().get();
-    assert_eq!(stand(&cluster), Some((began, 5)));
-    let held = targets(cluster.state.view(), "t");
-    assert!(held[0].contains("Group") && held[1] == "Log", "{held:?}");
+fn group_exists_while_it_has_members() {
+    let mut cluster = TestCluster::formed();
+    add_member(&mut cluster, "live", QoS::AtMostOnce);
+    assert_eq!(group_position(&cluster), None);
+    let epoch = add_member(&mut cluster, "a", QoS::AtLeastOnce);
+    let created_at = cluster.state.revision().get();
+    assert_eq!(group_position(&cluster), Some((created_at, 5)));
+    let route_targets = targets(cluster.state.view(), "t");
+    assert!(
+        route_targets[0].contains("Group") && route_targets[1] == "Log",
+        "{route_targets:?}"
+    );
 
-    let passed = (client(SHARED), Offset::new(9));
-    let pass_over = Command::PassOver {
+    let new_cursor = (client(SHARED_FILTER), Offset::new(9));
+    let advance_cursors = Command::AdvanceCursors {
         shard: 0,
-        sessions: vec![passed],
-        is_loss: false,
+        sessions: vec![new_cursor],
+        drops_messages: false,
     };
-    cluster.one(2, 1, pass_over);
-    assert_eq!(stand(&cluster), Some((began, 9)));
-    // Nor does it lose what is too much for who is away.
-    let all = Offset::default()..Offset::new(99);
-    let (sessions, held) = (cluster.state.kept_sessions(), [all]);
-    let (absentees, _) = sessions.absentees(&ClientId::least(), &held, (0, 9));
-    assert_eq!(absentees, []);
+    cluster.execute(2, 1, advance_cursors);
+    assert_eq!(group_position(&cluster), Some((created_at, 9)));
+    // A group is not listed as an offline session, so the backlog quota does not apply to it.
+    let whole_log = Offset::default()..Offset::new(99);
+    let (sessions, log_ranges) = (cluster.state.sessions_snapshot(), [whole_log]);
+    let (offline, _) = sessions.scan_offline(&ClientId::min_value(), &log_ranges, (0, 9));
+    assert_eq!(offline, []);
 
-    // The other one's session ends with its connection, and it gets what is on its way.
-    cluster.one(2, 1, route(SHARED));
-    cluster.one(1, 1, unsubscribe("a", epoch));
+    // A non-persistent member on node 2 keeps the group alive after the persistent one
+    // unsubscribes.
+    cluster.execute(2, 1, add_route(SHARED_FILTER));
+    cluster.execute(1, 1, unsubscribe("a", epoch));
     for _ in 0..2 {
         cluster.time += 100_000;
-        cluster.one(2, 1, Command::EndSessions);
-        assert_eq!(stand(&cluster), Some((began, 9)));
+        cluster.execute(2, 1, Command::ExpireSessions);
+        assert_eq!(group_position(&cluster), Some((created_at, 9)));
     }
-    let filter = filter(SHARED);
-    cluster.one(2, 1, Command::RemoveRoute { filter });
+    let filter = filter(SHARED_FILTER);
+    cluster.execute(2, 1, Command::RemoveRoute { filter });
     cluster.time += 100_000;
-    cluster.one(2, 1, Command::EndSessions);
-    assert_eq!(stand(&cluster), None);
+    cluster.execute(2, 1, Command::ExpireSessions);
+    assert_eq!(group_position(&cluster), None);
     assert!(targets(cluster.state.view(), "t").is_empty());
 }
 
 #[test]
-fn who_comes_back_in_time_finds_the_group_as_it_was() {
-    let mut cluster = Cluster::formed();
-    let epoch = member(&mut cluster, "a", QoS::AtLeastOnce);
-    let began = stand(&cluster);
-    cluster.one(1, 1, leave("a", epoch, Some(5)));
-    cluster.one(1, 1, unsubscribe("a", epoch));
-    member(&mut cluster, "b", QoS::ExactlyOnce);
+fn group_keeps_its_position_if_a_member_joins_before_expiry() {
+    let mut cluster = TestCluster::formed();
+    let epoch = add_member(&mut cluster, "a", QoS::AtLeastOnce);
+    let initial_position = group_position(&cluster);
+    cluster.execute(1, 1, leave_session("a", epoch, Some(5)));
+    cluster.execute(1, 1, unsubscribe("a", epoch));
+    add_member(&mut cluster, "b", QoS::ExactlyOnce);
     cluster.time += 1_000_000;
-    cluster.one(2, 1, Command::EndSessions);
-    assert_eq!(stand(&cluster), began);
+    cluster.execute(2, 1, Command::ExpireSessions);
+    assert_eq!(group_position(&cluster), initial_position);
 }
 
 #[test]
-fn nobody_is_a_group() {
-    let mut cluster = Cluster::formed();
-    member(&mut cluster, "a", QoS::AtLeastOnce);
-    let refused = Reply::Rejected(Rejection::OtherUser);
-    assert_eq!(cluster.one(1, 1, claim(SHARED, None)), refused);
-    assert_eq!(cluster.one(1, 1, enter(SHARED, wish(None, 9))), refused);
+fn group_id_cannot_be_claimed_or_kicked() {
+    let mut cluster = TestCluster::formed();
+    add_member(&mut cluster, "a", QoS::AtLeastOnce);
+    let rejected = Reply::Rejected(Rejection::UserMismatch);
+    assert_eq!(cluster.execute(1, 1, claim(SHARED_FILTER, None)), rejected);
+    assert_eq!(
+        cluster.execute(1, 1, claim_session(SHARED_FILTER, session_request(None, 9))),
+        rejected
+    );
     let kick = Command::Kick {
-        client: client(SHARED),
+        client: client(SHARED_FILTER),
     };
-    let refused = Reply::Rejected(Rejection::NoSuchClient);
-    assert_eq!(cluster.one(1, 1, kick), refused);
+    let rejected = Reply::Rejected(Rejection::NoSuchClient);
+    assert_eq!(cluster.execute(1, 1, kick), rejected);
 }
 
 #[test]
-fn who_publishes_nothing_need_not_know_what_the_log_keeps() {
-    let mut cluster = Cluster::formed();
-    let epoch = member(&mut cluster, "a", QoS::AtLeastOnce);
-    cluster.one(1, 1, subscribe("a", epoch, "t/1", QoS::AtLeastOnce));
-    cluster.state.leave_out_log();
-    cluster.one(1, 1, subscribe("a", epoch, "t/2", QoS::AtLeastOnce));
+fn view_can_omit_message_log_targets() {
+    let mut cluster = TestCluster::formed();
+    let epoch = add_member(&mut cluster, "a", QoS::AtLeastOnce);
+    cluster.execute(1, 1, subscribe("a", epoch, "t/1", QoS::AtLeastOnce));
+    cluster.state.exclude_log_routes();
+    cluster.execute(1, 1, subscribe("a", epoch, "t/2", QoS::AtLeastOnce));
     for topic in ["t/1", "t/2"] {
-        assert_eq!(targets(cluster.state.view(), topic), [reader(1)]);
+        assert_eq!(targets(cluster.state.view(), topic), [reader_target(1)]);
     }
-    cluster.one(1, 1, unsubscribe("a", epoch));
+    cluster.execute(1, 1, unsubscribe("a", epoch));
     cluster.state.validate();
 }

@@ -1,4 +1,4 @@
-//! A short way to a cluster and to what its nodes ask for.
+//! Test fixture for the cluster state machine: a formed cluster, and builders for common commands.
 
 use crate::cluster::ClusterName;
 use crate::cluster::candidate::{Candidate, JoinCredential};
@@ -13,36 +13,39 @@ use crate::state::reply::{Applied, Reply, RequestOutcome};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-/// A formed cluster of the cores 1 and 2, and short ways to act on it.
-pub(super) struct Cluster {
+/// A cluster state with cores 1 and 2, to which tests apply requests directly, without Raft.
+pub(super) struct TestCluster {
     pub(super) state: ClusterState,
+    /// The timestamp of the next entry, in milliseconds.
     pub(super) time: u64,
+    /// The sequence number of the last request.
     pub(super) sequence: u64,
 }
 
-impl Cluster {
+impl TestCluster {
     pub(super) fn formed() -> Self {
         let mut cluster = Self {
             state: ClusterState::new(7),
             time: 1_000,
             sequence: 0,
         };
-        cluster.begin_index();
+        cluster.init_route_index();
         let form = Command::Form {
             id: ClusterId::new(99),
             name: ClusterName::new("test").unwrap(),
             founders: vec![member(1, "core1@h"), member(2, "core2@h")],
         };
-        assert_eq!(cluster.one(1, 1, form), Reply::Done);
+        assert_eq!(cluster.execute(1, 1, form), Reply::Done);
         cluster
     }
 
-    /// Has the index made while it is empty, so that it follows each change.
-    fn begin_index(&self) {
+    /// Forces the lazily built route index to exist, so that every change updates it incrementally.
+    fn init_route_index(&self) {
         let topic = TopicName::new("t").unwrap();
         self.state.view().for_each_target(&topic, |_| {});
     }
 
+    /// Applies `requests` as one Raft entry and checks the state's invariants.
     pub(super) fn apply(&mut self, requests: Vec<Request>) -> Applied {
         let time = Timestamp::new(self.time);
         let batch = Batch { time, requests };
@@ -53,51 +56,62 @@ impl Cluster {
         applied
     }
 
-    pub(super) fn request(&mut self, node: u64, life: u64, commands: Vec<Command>) -> Request {
+    pub(super) fn request(
+        &mut self,
+        node: u64,
+        incarnation: u64,
+        commands: Vec<Command>,
+    ) -> Request {
         self.sequence += 1;
         Request {
-            origin: origin(node, life),
+            origin: origin(node, incarnation),
             sequence: Sequence::new(self.sequence),
             commands,
         }
     }
 
-    pub(super) fn outcome(
+    /// Applies `commands` as one request from the given incarnation of `node`.
+    pub(super) fn submit(
         &mut self,
         node: u64,
-        life: u64,
+        incarnation: u64,
         commands: Vec<Command>,
     ) -> RequestOutcome {
-        let request = self.request(node, life, commands);
+        let request = self.request(node, incarnation, commands);
         self.apply(vec![request]).outcomes.remove(0)
     }
 
-    pub(super) fn one(&mut self, node: u64, life: u64, command: Command) -> Reply {
-        let mut replies = self.outcome(node, life, vec![command]).unwrap().replies;
+    /// Applies a single command from the given incarnation of `node` and returns its reply.
+    pub(super) fn execute(&mut self, node: u64, incarnation: u64, command: Command) -> Reply {
+        let mut replies = self
+            .submit(node, incarnation, vec![command])
+            .unwrap()
+            .replies;
         assert_eq!(replies.len(), 1);
         replies.remove(0)
     }
 
-    /// What a restore makes of the state's image.
-    pub(super) fn restored(&self) -> ClusterState {
-        let mut image = self.state.image();
-        let chunks: Vec<_> = std::iter::from_fn(|| image.next_chunk()).collect();
+    /// Restores a copy of the state from its snapshot, and asserts that the digests match.
+    pub(super) fn snapshot_round_trip(&self) -> ClusterState {
+        let mut snapshot = self.state.snapshot();
+        let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
         let restored = ClusterState::restore(3, &chunks).unwrap();
         restored.validate();
         assert_eq!(restored.digest(), self.state.digest());
         restored
     }
 
-    /// The membership log in words, after the event of the forming.
-    pub(super) fn log(&self) -> Vec<String> {
+    /// The membership events as text, without the initial `Formed` event.
+    pub(super) fn event_log(&self) -> Vec<String> {
         let events = self.state.events().skip(1);
-        let words = events.map(|(_, event)| match &event.by {
-            Some(by) => format!("{}: {}", by.name(), event.what),
-            None => event.what.to_string(),
+        let lines = events.map(|(_, event)| match &event.requested_by {
+            Some(requester) => format!("{}: {}", requester.name(), event.kind),
+            None => event.kind.to_string(),
         });
-        words.collect()
+        lines.collect()
     }
 
+    /// The node ID and epoch of the client's owner.
     pub(super) fn owner_of(&self, name: &str) -> Option<(u64, u64)> {
         self.state
             .owner(&client(name))
@@ -105,10 +119,10 @@ impl Cluster {
     }
 }
 
-pub(super) fn origin(node: u64, life: u64) -> Origin {
+pub(super) fn origin(node: u64, incarnation: u64) -> Origin {
     Origin {
         node: NodeId::new(node),
-        incarnation: Incarnation::new(life),
+        incarnation: Incarnation::new(incarnation),
     }
 }
 
@@ -120,7 +134,7 @@ pub(super) fn filter(text: &str) -> TopicFilter {
     TopicFilter::new(text).unwrap()
 }
 
-pub(super) fn route(text: &str) -> Command {
+pub(super) fn add_route(text: &str) -> Command {
     Command::AddRoute {
         filter: filter(text),
     }
@@ -129,22 +143,22 @@ pub(super) fn route(text: &str) -> Command {
 pub(super) fn claim(name: &str, expected: Option<u64>) -> Command {
     Command::Claim {
         client: client(name),
-        expected: expected.map(|revision| Epoch::new(Revision::new(revision))),
+        expected_epoch: expected.map(|revision| Epoch::new(Revision::new(revision))),
     }
 }
 
-pub(super) fn up(life: u64) -> Command {
+pub(super) fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
-        incarnation: Incarnation::new(life),
+        incarnation: Incarnation::new(incarnation),
         addresses: vec!["[::1]:4370".into()],
         version: "0.2.0".into(),
     }
 }
 
-pub(super) fn down(node: u64, life: u64) -> Command {
+pub(super) fn member_down(node: u64, incarnation: u64) -> Command {
     Command::MemberDown {
         node: NodeId::new(node),
-        incarnation: Incarnation::new(life),
+        incarnation: Incarnation::new(incarnation),
     }
 }
 
@@ -157,14 +171,14 @@ pub(super) fn retain(topic: &str, bytes: usize) -> Command {
             properties: Vec::new(),
             expires: None,
         },
-        within: RetainedQuota::NONE,
+        quota: RetainedQuota::UNLIMITED,
     }
 }
 
-/// By the cookie, which the state has no say in.
+/// Joins with the cookie, which the state machine does not verify.
 pub(super) fn join(candidate: Candidate) -> Command {
     Command::AddMember {
         candidate,
-        admission: JoinCredential::Cookie,
+        credential: JoinCredential::Cookie,
     }
 }

@@ -1,8 +1,9 @@
-//! Candidates, slots, voters, and the log of it all.
+//! Tests of membership commands in the cluster state machine: joining, election slots, leaving,
+//! lease expiry and the event log.
 
 use std::collections::BTreeSet;
 
-use super::harness::{Cluster, down, join, up};
+use super::harness::{TestCluster, join, member_down, member_up};
 use crate::cluster::ClusterName;
 use crate::cluster::candidate::Candidate;
 use crate::cluster::event::EventKind;
@@ -28,14 +29,17 @@ fn remove(id: u64) -> Command {
 fn retire(id: u64) -> Command {
     let node = NodeId::new(id);
     let asked_by = node;
-    Command::RetireMember { node, asked_by }
+    Command::RetireMember {
+        node,
+        requested_by: asked_by,
+    }
 }
 
-fn give_up(node: u64, at: u64) -> Command {
-    Command::GiveUp {
+fn expire_lease(node: u64, decided_at: u64) -> Command {
+    Command::ExpireLease {
         node: NodeId::new(node),
         incarnation: Incarnation::new(1),
-        at: Timestamp::new(at),
+        decided_at: Timestamp::new(decided_at),
     }
 }
 
@@ -43,7 +47,7 @@ fn voters(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId::new).collect()
 }
 
-impl Cluster {
+impl TestCluster {
     fn slot(&self, id: u64) -> Option<u32> {
         let member = self.state.view().member(NodeId::new(id));
         member.unwrap().election_slot
@@ -54,77 +58,82 @@ impl Cluster {
         member.unwrap().retiring
     }
 
-    fn note(&mut self, ids: &[u64]) {
+    fn record_voters(&mut self, ids: &[u64]) {
         let revision = self.state.revision().next();
-        self.state.note_voters(revision, voters(ids));
+        self.state.apply_voters(revision, voters(ids));
         self.state.validate();
     }
 }
 
 #[test]
 fn a_core_gets_the_lowest_free_slot_and_keeps_it() {
-    let mut cluster = Cluster::formed();
+    let mut cluster = TestCluster::formed();
     for id in [3, 4] {
-        assert_eq!(cluster.one(1, 1, join(core(id))), Reply::Done);
+        assert_eq!(cluster.execute(1, 1, join(core(id))), Reply::Done);
     }
     let mut replicant = core(9);
     replicant.roles = Roles::Replicant;
-    assert_eq!(cluster.one(1, 1, join(replicant)), Reply::Done);
+    assert_eq!(cluster.execute(1, 1, join(replicant)), Reply::Done);
     let slots = [1, 2, 3, 4, 9].map(|id| cluster.slot(id));
     assert_eq!(slots, [Some(0), Some(1), Some(2), Some(3), None]);
 
-    assert_eq!(cluster.one(1, 1, remove(2)), Reply::Done);
+    assert_eq!(cluster.execute(1, 1, remove(2)), Reply::Done);
     let mut both = core(5);
     both.roles = Roles::Both;
-    assert_eq!(cluster.one(1, 1, join(both)), Reply::Done);
+    assert_eq!(cluster.execute(1, 1, join(both)), Reply::Done);
     assert_eq!(cluster.slot(5), Some(1));
     assert_eq!(cluster.slot(4), Some(3));
 }
 
 #[test]
-fn joining_again_updates_what_the_node_says_of_itself() {
-    let mut cluster = Cluster::formed();
-    cluster.one(1, 1, join(core(3)));
-    cluster.outcome(3, 7, vec![up(7)]).unwrap();
+fn rejoining_updates_addresses_and_version() {
+    let mut cluster = TestCluster::formed();
+    cluster.execute(1, 1, join(core(3)));
+    cluster.submit(3, 7, vec![member_up(7)]).unwrap();
     let before = cluster.state.view().member(NodeId::new(3)).unwrap().clone();
     let mut moved = core(3);
     moved.addresses = vec!["10.0.0.3:4370".into()];
     moved.version = "0.3.0".into();
-    let log = cluster.log();
-    assert_eq!(cluster.one(1, 1, join(moved.clone())), Reply::Done);
+    let log = cluster.event_log();
+    assert_eq!(cluster.execute(1, 1, join(moved.clone())), Reply::Done);
     let expected = Member {
         addresses: moved.addresses,
         version: moved.version,
         ..before
     };
-    let found = cluster.state.view().member(NodeId::new(3));
-    assert_eq!(found, Some(&expected));
-    assert_eq!(cluster.log(), log);
+    let actual = cluster.state.view().member(NodeId::new(3));
+    assert_eq!(actual, Some(&expected));
+    assert_eq!(cluster.event_log(), log);
 }
 
 #[test]
-fn there_are_only_so_many_cores() {
-    let mut cluster = Cluster::formed();
-    let most = MAX_CORES as u64;
-    for id in 3..=most {
-        assert_eq!(cluster.one(1, 1, join(core(id))), Reply::Done);
+fn core_count_is_limited() {
+    let mut cluster = TestCluster::formed();
+    let max_cores = MAX_CORES as u64;
+    for id in 3..=max_cores {
+        assert_eq!(cluster.execute(1, 1, join(core(id))), Reply::Done);
     }
-    let refused = Reply::Rejected(Rejection::Join(JoinRefusal::TooManyCores { limit: most }));
-    assert_eq!(cluster.one(1, 1, join(core(most + 1))), refused);
-    cluster.one(1, 1, remove(2));
-    assert_eq!(cluster.one(1, 1, join(core(most + 1))), Reply::Done);
-    assert_eq!(cluster.slot(most + 1), Some(1));
+    let rejected = Reply::Rejected(Rejection::Join(JoinRefusal::TooManyCores {
+        limit: max_cores,
+    }));
+    assert_eq!(cluster.execute(1, 1, join(core(max_cores + 1))), rejected);
+    cluster.execute(1, 1, remove(2));
+    assert_eq!(
+        cluster.execute(1, 1, join(core(max_cores + 1))),
+        Reply::Done
+    );
+    assert_eq!(cluster.slot(max_cores + 1), Some(1));
 }
 
 #[test]
-fn founders_stay_and_have_slots_that_fit_their_roles() {
+fn founders_need_valid_slots_and_must_not_be_leaving() {
     let founder = |id: u64, roles, election_slot| Member {
         roles,
         election_slot,
         ..member(id, &format!("core{id}@h"))
     };
     let form = |founders: Vec<Member>| {
-        let mut fresh = Cluster {
+        let mut fresh = TestCluster {
             state: ClusterState::new(0),
             time: 1,
             sequence: 0,
@@ -134,43 +143,43 @@ fn founders_stay_and_have_slots_that_fit_their_roles() {
             name: ClusterName::new("other").unwrap(),
             founders,
         };
-        fresh.one(1, 1, form)
+        fresh.execute(1, 1, form)
     };
     let leaving = |founder: Member| Member {
         retiring: true,
         ..founder
     };
-    let beyond = Some(MAX_CORES as u32);
-    let bad = Reply::Rejected(Rejection::BadFounders);
+    let out_of_range = Some(MAX_CORES as u32);
+    let rejected = Reply::Rejected(Rejection::InvalidFounders);
     let first = || founder(1, Roles::Core, Some(4));
     for (second, expected) in [
         (founder(2, Roles::Core, Some(0)), Reply::Done),
         (founder(2, Roles::Replicant, None), Reply::Done),
-        (founder(2, Roles::Core, Some(4)), bad.clone()),
-        (founder(2, Roles::Both, None), bad.clone()),
-        (founder(2, Roles::Core, beyond), bad.clone()),
-        (founder(2, Roles::Replicant, Some(1)), bad.clone()),
-        (leaving(founder(2, Roles::Core, Some(0))), bad.clone()),
-        (leaving(founder(2, Roles::Replicant, None)), bad),
+        (founder(2, Roles::Core, Some(4)), rejected.clone()),
+        (founder(2, Roles::Both, None), rejected.clone()),
+        (founder(2, Roles::Core, out_of_range), rejected.clone()),
+        (founder(2, Roles::Replicant, Some(1)), rejected.clone()),
+        (leaving(founder(2, Roles::Core, Some(0))), rejected.clone()),
+        (leaving(founder(2, Roles::Replicant, None)), rejected),
     ] {
         assert_eq!(form(vec![first(), second]), expected);
     }
 }
 
 #[test]
-fn a_core_that_retires_keeps_what_it_has_until_it_is_removed() {
-    let mut cluster = Cluster::formed();
-    cluster.one(1, 1, join(core(3)));
+fn retiring_core_keeps_its_record_until_removed() {
+    let mut cluster = TestCluster::formed();
+    cluster.execute(1, 1, join(core(3)));
     let before = cluster.state.view().member(NodeId::new(2)).unwrap().clone();
     let digest = cluster.state.view().digest();
     assert!(!cluster.is_retiring(3));
 
-    // The leader proposes it, for whoever has asked.
-    let asked = Command::RetireMember {
+    // The leader (node 1) proposes the command on behalf of the requester (node 3).
+    let command = Command::RetireMember {
         node: NodeId::new(2),
-        asked_by: NodeId::new(3),
+        requested_by: NodeId::new(3),
     };
-    let request = cluster.request(1, 1, vec![asked]);
+    let request = cluster.request(1, 1, vec![command]);
     let applied = cluster.apply(vec![request]);
     assert_eq!(applied.outcomes[0].as_ref().unwrap().replies, [Reply::Done]);
     let expected = Member {
@@ -180,154 +189,164 @@ fn a_core_that_retires_keeps_what_it_has_until_it_is_removed() {
     assert_eq!(applied.changes, [Change::MemberSet(expected)]);
     assert_ne!(cluster.state.view().digest(), digest);
 
-    let again = cluster.request(1, 1, vec![retire(2)]);
-    let applied = cluster.apply(vec![again]);
+    let retry = cluster.request(1, 1, vec![retire(2)]);
+    let applied = cluster.apply(vec![retry]);
     assert_eq!(applied.outcomes[0].as_ref().unwrap().replies, [Reply::Done]);
     assert_eq!(applied.changes, []);
 
     let node = NodeId::new(2);
-    let refused = Reply::Rejected(Rejection::Join(JoinRefusal::Retiring { node }));
-    assert_eq!(cluster.one(1, 1, join(core(2))), refused);
-    for life in [1, 2] {
-        cluster.outcome(2, life, vec![up(life)]).unwrap();
+    let rejected = Reply::Rejected(Rejection::Join(JoinRefusal::Retiring { node }));
+    assert_eq!(cluster.execute(1, 1, join(core(2))), rejected);
+    for incarnation in [1, 2] {
+        cluster
+            .submit(2, incarnation, vec![member_up(incarnation)])
+            .unwrap();
         assert!(cluster.is_retiring(2));
-        cluster.one(1, 1, down(2, life));
+        cluster.execute(1, 1, member_down(2, incarnation));
         assert!(cluster.is_retiring(2));
     }
-    cluster.state = cluster.restored();
+    cluster.state = cluster.snapshot_round_trip();
     assert!(cluster.is_retiring(2));
     assert_eq!(cluster.slot(2), Some(1));
 
-    assert_eq!(cluster.one(1, 1, remove(2)), Reply::Done);
-    let gone = Reply::Rejected(Rejection::NotAMember { node });
-    assert_eq!(cluster.one(1, 1, retire(2)), gone);
-    let log = cluster.log();
-    let leaving: Vec<_> = log.iter().filter(|line| line.contains("leave")).collect();
-    assert_eq!(leaving, ["core3: core2@h is to leave"]);
+    assert_eq!(cluster.execute(1, 1, remove(2)), Reply::Done);
+    let not_a_member = Reply::Rejected(Rejection::NotAMember { node });
+    assert_eq!(cluster.execute(1, 1, retire(2)), not_a_member);
+    let log = cluster.event_log();
+    let leaving: Vec<_> = log
+        .iter()
+        .filter(|line| line.contains("is leaving"))
+        .collect();
+    assert_eq!(leaving, ["core3: core2@h is leaving"]);
 }
 
 #[test]
-fn one_core_at_least_is_not_to_leave() {
-    let last = Reply::Rejected(Rejection::LastCore);
-    let mut cluster = Cluster::formed();
+fn last_staying_core_cannot_retire() {
+    let last_core = Reply::Rejected(Rejection::LastCore);
+    let mut cluster = TestCluster::formed();
     let mut replicant = core(9);
     replicant.roles = Roles::Replicant;
-    cluster.one(1, 1, join(replicant));
-    assert_eq!(cluster.one(1, 1, retire(1)), Reply::Done);
-    assert_eq!(cluster.one(1, 1, retire(2)), last);
+    cluster.execute(1, 1, join(replicant));
+    assert_eq!(cluster.execute(1, 1, retire(1)), Reply::Done);
+    assert_eq!(cluster.execute(1, 1, retire(2)), last_core);
     assert!(!cluster.is_retiring(2));
-    // Who is to leave already is told the same again.
-    assert_eq!(cluster.one(1, 1, retire(1)), Reply::Done);
-    // A replicant may always leave, and is no core that could stay.
-    assert_eq!(cluster.one(1, 1, retire(9)), Reply::Done);
+    // Retiring is idempotent.
+    assert_eq!(cluster.execute(1, 1, retire(1)), Reply::Done);
+    // A replicant may always leave, and does not count as a remaining core.
+    assert_eq!(cluster.execute(1, 1, retire(9)), Reply::Done);
     let mut both = core(3);
     both.roles = Roles::Both;
-    cluster.one(1, 1, join(both));
-    assert_eq!(cluster.one(1, 1, retire(2)), Reply::Done);
-    assert_eq!(cluster.one(1, 1, retire(3)), last);
+    cluster.execute(1, 1, join(both));
+    assert_eq!(cluster.execute(1, 1, retire(2)), Reply::Done);
+    assert_eq!(cluster.execute(1, 1, retire(3)), last_core);
 }
 
 #[test]
-fn the_log_tells_what_changed_and_nothing_else() {
-    let mut cluster = Cluster::formed();
+fn event_log_records_only_actual_changes() {
+    let mut cluster = TestCluster::formed();
     let form = cluster.state.events().next().unwrap();
     assert_eq!(form.0, Revision::new(1));
-    assert_eq!(form.1.what.to_string(), "the cluster test was formed");
-    assert_eq!(form.1.by, Some(member(1, "core1@h").name));
+    assert_eq!(form.1.kind.to_string(), "cluster test was formed");
+    assert_eq!(form.1.requested_by, Some(member(1, "core1@h").name));
 
     for _ in 0..2 {
-        cluster.one(1, 1, join(core(3)));
+        cluster.execute(1, 1, join(core(3)));
     }
     for _ in 0..2 {
-        cluster.outcome(3, 1, vec![up(1)]).unwrap();
+        cluster.submit(3, 1, vec![member_up(1)]).unwrap();
     }
-    // The same life at another place, then once more.
+    // The same incarnation reports a new address, twice.
     for _ in 0..2 {
         let moved = Command::MemberUp {
             incarnation: Incarnation::new(1),
             addresses: vec!["10.0.0.3:4370".into()],
             version: "0.2.0".into(),
         };
-        cluster.one(3, 1, moved);
+        cluster.execute(3, 1, moved);
     }
     for _ in 0..2 {
-        cluster.one(1, 1, down(3, 1));
+        cluster.execute(1, 1, member_down(3, 1));
     }
-    cluster.outcome(3, 2, vec![up(2)]).unwrap();
-    cluster.one(1, 1, down(3, 1));
-    cluster.one(3, 2, remove(3));
-    cluster.one(1, 1, remove(3));
+    cluster.submit(3, 2, vec![member_up(2)]).unwrap();
+    cluster.execute(1, 1, member_down(3, 1));
+    cluster.execute(3, 2, remove(3));
+    cluster.execute(1, 1, remove(3));
     let expected = [
-        "core1: core3@h joined as core, by cookie",
-        "core3: core3@h is up in life 1, at [::1]:4370",
-        "core3: core3@h is up in life 1, at 10.0.0.3:4370",
-        "core1: core3@h went down in life 1",
-        "core3: core3@h is up in life 2, at [::1]:4370",
+        "core1: core3@h joined as core using cookie",
+        "core3: core3@h is up (incarnation 1) at [::1]:4370",
+        "core3: core3@h is up (incarnation 1) at 10.0.0.3:4370",
+        "core1: core3@h went down (incarnation 1)",
+        "core3: core3@h is up (incarnation 2) at [::1]:4370",
         "core3: core3@h was removed",
     ];
-    assert_eq!(cluster.log(), expected);
+    assert_eq!(cluster.event_log(), expected);
 }
 
 #[test]
-fn only_other_voters_are_an_event() {
+fn unchanged_voter_set_records_no_event() {
     let mut state = ClusterState::new(7);
-    state.note_voters(Revision::new(0), voters(&[1]));
+    state.apply_voters(Revision::new(0), voters(&[1]));
     assert_eq!(state.revision(), Revision::new(0));
     assert_eq!(state.events().count(), 0);
 
-    let mut cluster = Cluster::formed();
-    cluster.note(&[1]);
-    cluster.note(&[1]);
-    cluster.note(&[1, 2]);
+    let mut cluster = TestCluster::formed();
+    cluster.record_voters(&[1]);
+    cluster.record_voters(&[1]);
+    cluster.record_voters(&[1, 2]);
     assert_eq!(cluster.state.revision(), Revision::new(4));
     let (revision, last) = cluster.state.events().last().unwrap();
     assert_eq!(revision, Revision::new(4));
     let voters = vec![NodeId::new(1), NodeId::new(2)];
-    assert_eq!(last.what, EventKind::VotersChanged { voters });
-    assert_eq!((last.time, last.by.as_ref()), (cluster.state.time(), None));
-    // Also after a snapshot the last set is known.
-    cluster.state = cluster.restored();
-    cluster.note(&[1, 2]);
-    cluster.note(&[2]);
+    assert_eq!(last.kind, EventKind::VotersChanged { voters });
+    assert_eq!(
+        (last.time, last.requested_by.as_ref()),
+        (cluster.state.time(), None)
+    );
+    // The last voter set survives a snapshot.
+    cluster.state = cluster.snapshot_round_trip();
+    cluster.record_voters(&[1, 2]);
+    cluster.record_voters(&[2]);
     let expected = [
         "the voters are now 0000000000000001",
         "the voters are now 0000000000000001, 0000000000000002",
         "the voters are now 0000000000000002",
     ];
-    assert_eq!(cluster.log(), expected);
+    assert_eq!(cluster.event_log(), expected);
 }
 
 #[test]
-fn the_voters_before_the_forming_are_known_after_it() {
-    let mut cluster = Cluster {
+fn voters_recorded_before_formation_are_remembered() {
+    let mut cluster = TestCluster {
         state: ClusterState::new(7),
         time: 1_000,
         sequence: 0,
     };
-    let empty = cluster.state.digest();
-    cluster.state.note_voters(Revision::new(0), voters(&[1]));
-    assert_ne!(cluster.state.digest(), empty);
+    let empty_digest = cluster.state.digest();
+    cluster.state.apply_voters(Revision::new(0), voters(&[1]));
+    assert_ne!(cluster.state.digest(), empty_digest);
     let form = Command::Form {
         id: ClusterId::new(99),
         name: ClusterName::new("test").unwrap(),
         founders: vec![member(1, "core1@h")],
     };
-    assert_eq!(cluster.one(1, 1, form), Reply::Done);
-    cluster.note(&[1]);
-    assert_eq!(cluster.log(), Vec::<String>::new());
+    assert_eq!(cluster.execute(1, 1, form), Reply::Done);
+    cluster.record_voters(&[1]);
+    assert_eq!(cluster.event_log(), Vec::<String>::new());
 }
 
 #[test]
-fn the_oldest_events_are_forgotten() {
-    let mut cluster = Cluster::formed();
-    for life in 2..=(MAX_EVENTS as u64 + 2) {
-        let outcome = cluster.outcome(2, life, vec![up(life)]).unwrap();
+fn oldest_events_are_dropped() {
+    let mut cluster = TestCluster::formed();
+    for incarnation in 2..=(MAX_EVENTS as u64 + 2) {
+        let outcome = cluster
+            .submit(2, incarnation, vec![member_up(incarnation)])
+            .unwrap();
         assert_eq!(outcome.replies, [Reply::Done]);
     }
     assert_eq!(cluster.state.events().count(), MAX_EVENTS);
     let (first, event) = cluster.state.events().next().unwrap();
     assert_eq!(first, Revision::new(3));
-    let EventKind::Up { incarnation, .. } = event.what else {
+    let EventKind::Up { incarnation, .. } = event.kind else {
         panic!("{event:?}");
     };
     assert_eq!(incarnation, Incarnation::new(3));
@@ -335,33 +354,34 @@ fn the_oldest_events_are_forgotten() {
 
 #[test]
 fn events_of_one_entry_keep_their_order() {
-    let mut cluster = Cluster::formed();
+    let mut cluster = TestCluster::formed();
     let request = cluster.request(1, 1, vec![join(core(3)), remove(3), join(core(4))]);
     let applied = cluster.apply(vec![request]);
     assert!(matches!(applied.changes[1], Change::MemberRemoved { .. }));
     let expected = [
-        "core1: core3@h joined as core, by cookie",
+        "core1: core3@h joined as core using cookie",
         "core1: core3@h was removed",
-        "core1: core4@h joined as core, by cookie",
+        "core1: core4@h joined as core using cookie",
     ];
-    assert_eq!(cluster.log(), expected);
-    assert_eq!(cluster.restored().events().count(), 4);
+    assert_eq!(cluster.event_log(), expected);
+    assert_eq!(cluster.snapshot_round_trip().events().count(), 4);
 }
 
-/// The leader may have lost its office before that became an entry.
+/// The leader that expired the lease may have lost leadership before its decision became an entry,
+/// and a new leader may have renewed the lease.
 #[test]
-fn a_node_is_not_given_up_for_what_was_long_ago() {
-    let mut cluster = Cluster::formed();
-    let is_up = |cluster: &Cluster| {
+fn stale_lease_expiry_is_rejected() {
+    let mut cluster = TestCluster::formed();
+    let is_up = |cluster: &TestCluster| {
         let member = cluster.state.view().member(NodeId::new(2));
         member.is_some_and(Member::is_up)
     };
-    let judged = cluster.time;
+    let decided_at = cluster.time;
     cluster.time += 501;
-    let late = cluster.one(1, 1, give_up(2, judged));
-    assert_eq!(late, Reply::Rejected(Rejection::OldJudgement));
+    let reply = cluster.execute(1, 1, expire_lease(2, decided_at));
+    assert_eq!(reply, Reply::Rejected(Rejection::StaleLeaseExpiry));
     assert!(is_up(&cluster));
     let now = cluster.time;
-    assert_eq!(cluster.one(1, 1, give_up(2, now)), Reply::Done);
+    assert_eq!(cluster.execute(1, 1, expire_lease(2, now)), Reply::Done);
     assert!(!is_up(&cluster));
 }

@@ -1,6 +1,6 @@
-//! Join tokens and certificate authorities.
+//! Tests of join tokens and certificate authority (CA) rotation in the cluster state machine.
 
-use super::harness::{Cluster, up};
+use super::harness::{TestCluster, member_up};
 use crate::cluster::authority::SecretKey;
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::member::Roles;
@@ -14,7 +14,7 @@ use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 const LIFETIME_MS: u64 = 60_000;
 
-fn create(id: u64, role: TokenRole) -> Command {
+fn create_token(id: u64, role: TokenRole) -> Command {
     Command::CreateToken {
         id: TokenId::new(id),
         role,
@@ -23,16 +23,16 @@ fn create(id: u64, role: TokenRole) -> Command {
     }
 }
 
-fn revoke(id: u64) -> Command {
+fn revoke_token(id: u64) -> Command {
     let id = TokenId::new(id);
     Command::RevokeToken { id }
 }
 
-fn join_with(token: u64, candidate: Candidate) -> Command {
+fn join_with_token(token: u64, candidate: Candidate) -> Command {
     let admission = JoinCredential::Token(TokenId::new(token));
     Command::AddMember {
         candidate,
-        admission,
+        credential: admission,
     }
 }
 
@@ -47,7 +47,7 @@ fn replicant(id: u64) -> Candidate {
     }
 }
 
-fn refused(refusal: TokenRefusal) -> Reply {
+fn token_rejection(refusal: TokenRefusal) -> Reply {
     Reply::Rejected(Rejection::Token(refusal))
 }
 
@@ -59,7 +59,7 @@ fn add_authority(serial: u32, text: &str) -> Command {
     }
 }
 
-impl Cluster {
+impl TestCluster {
     fn token(&self, id: u64) -> Option<&Token> {
         self.state.token(TokenId::new(id))
     }
@@ -70,9 +70,12 @@ impl Cluster {
 }
 
 #[test]
-fn a_cores_token_works_once() {
-    let mut cluster = Cluster::formed();
-    assert_eq!(cluster.one(2, 1, create(7, TokenRole::Core)), Reply::Done);
+fn core_token_is_single_use() {
+    let mut cluster = TestCluster::formed();
+    assert_eq!(
+        cluster.execute(2, 1, create_token(7, TokenRole::Core)),
+        Reply::Done
+    );
     let expected = Token {
         role: TokenRole::Core,
         key: [7; 32],
@@ -83,205 +86,254 @@ fn a_cores_token_works_once() {
     };
     assert_eq!(cluster.token(7), Some(&expected));
 
-    let wrong = refused(TokenRefusal::WrongRole {
+    let wrong_role = token_rejection(TokenRefusal::WrongRole {
         role: TokenRole::Core,
         roles: Roles::Replicant,
     });
-    assert_eq!(cluster.one(1, 1, join_with(7, replicant(9))), wrong);
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, replicant(9))),
+        wrong_role
+    );
     // A refused join leaves the token unused.
-    let taken = cluster.one(1, 1, join_with(7, candidate(3, "core1@h")));
+    let reply = cluster.execute(1, 1, join_with_token(7, candidate(3, "core1@h")));
     assert!(matches!(
-        taken,
+        reply,
         Reply::Rejected(Rejection::Join(JoinRefusal::NameTaken { .. }))
     ));
     assert_eq!(cluster.token(7), Some(&expected));
 
-    assert_eq!(cluster.one(1, 1, join_with(7, core(3))), Reply::Done);
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, core(3))),
+        Reply::Done
+    );
     let by = NodeId::new(3);
     assert_eq!(cluster.token(7).unwrap().used_by, Some(by));
-    let used = refused(TokenRefusal::Used { by });
-    assert_eq!(cluster.one(1, 1, join_with(7, core(4))), used);
-    // The node that it admitted may say it again, whenever that is.
+    let already_used = token_rejection(TokenRefusal::Used { by });
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, core(4))),
+        already_used
+    );
+    // The admitted node may repeat its join, even after the token has expired.
     cluster.time = 999_000;
-    assert_eq!(cluster.one(1, 1, join_with(7, core(3))), Reply::Done);
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, core(3))),
+        Reply::Done
+    );
     let expected = [
-        "core2: token 0000000000000007 was created, for core",
-        "core1: core3@h joined as core, by token 0000000000000007",
+        "core2: token 0000000000000007 was created for role core",
+        "core1: core3@h joined as core using token 0000000000000007",
     ];
-    assert_eq!(cluster.log(), expected);
+    assert_eq!(cluster.event_log(), expected);
 }
 
-/// What came between two questions of one candidate must not leave it outside and
-/// its membership without a node.
+/// A retried join must succeed whatever happened to the token in between. Otherwise the node would
+/// be locked out while its member record remains.
 #[test]
-fn who_is_a_member_is_admitted_again_by_its_key_alone() {
-    let mut cluster = Cluster::formed();
-    cluster.one(1, 1, create(7, TokenRole::Core));
-    assert_eq!(cluster.one(1, 1, join_with(7, core(3))), Reply::Done);
-    cluster.one(1, 1, create(8, TokenRole::Core));
-    assert_eq!(cluster.one(1, 1, join_with(8, core(3))), Reply::Done);
+fn existing_member_is_readmitted_by_key_alone() {
+    let mut cluster = TestCluster::formed();
+    cluster.execute(1, 1, create_token(7, TokenRole::Core));
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, core(3))),
+        Reply::Done
+    );
+    cluster.execute(1, 1, create_token(8, TokenRole::Core));
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(8, core(3))),
+        Reply::Done
+    );
     assert_eq!(cluster.token(8).unwrap().used_by, None);
-    assert_eq!(cluster.one(1, 1, revoke(7)), Reply::Done);
-    assert_eq!(cluster.one(1, 1, join_with(7, core(3))), Reply::Done);
-    let mut other = core(3);
-    other.key = [9; 32];
+    assert_eq!(cluster.execute(1, 1, revoke_token(7)), Reply::Done);
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, core(3))),
+        Reply::Done
+    );
+    let mut impostor = core(3);
+    impostor.key = [9; 32];
     let node = NodeId::new(3);
-    let refusal = Reply::Rejected(Rejection::Join(JoinRefusal::OtherKey { node }));
-    assert_eq!(cluster.one(1, 1, join_with(8, other)), refusal);
+    let refusal = Reply::Rejected(Rejection::Join(JoinRefusal::KeyMismatch { node }));
+    assert_eq!(cluster.execute(1, 1, join_with_token(8, impostor)), refusal);
     assert_eq!(cluster.token(8).unwrap().used_by, None);
 }
 
 #[test]
-fn a_replicants_token_works_until_it_expires() {
-    let mut cluster = Cluster::formed();
-    cluster.one(1, 1, create(7, TokenRole::Replicant));
+fn replicant_token_is_reusable_until_expiry() {
+    let mut cluster = TestCluster::formed();
+    cluster.execute(1, 1, create_token(7, TokenRole::Replicant));
     for id in [8, 9] {
-        assert_eq!(cluster.one(1, 1, join_with(7, replicant(id))), Reply::Done);
+        assert_eq!(
+            cluster.execute(1, 1, join_with_token(7, replicant(id))),
+            Reply::Done
+        );
     }
     assert_eq!(cluster.token(7).unwrap().used_by, None);
     cluster.time = 61_000;
     let at = Timestamp::new(61_000);
-    let expired = refused(TokenRefusal::Expired { at });
-    assert_eq!(cluster.one(1, 1, join_with(7, replicant(10))), expired);
-    // A leader whose clock is behind does not bring the token back.
+    let expired = token_rejection(TokenRefusal::Expired { at });
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, replicant(10))),
+        expired
+    );
+    // A leader whose clock is behind does not make the token valid again.
     cluster.time = 5_000;
-    assert_eq!(cluster.one(1, 1, join_with(7, replicant(10))), expired);
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, replicant(10))),
+        expired
+    );
 }
 
 #[test]
 fn revoked_tokens_are_unknown() {
-    let mut cluster = Cluster::formed();
-    cluster.one(1, 1, create(7, TokenRole::Replicant));
-    assert_eq!(cluster.one(1, 1, revoke(7)), Reply::Done);
-    let unknown = refused(TokenRefusal::Unknown);
-    assert_eq!(cluster.one(1, 1, join_with(7, replicant(9))), unknown);
-    assert_eq!(cluster.one(1, 1, revoke(7)), unknown);
+    let mut cluster = TestCluster::formed();
+    cluster.execute(1, 1, create_token(7, TokenRole::Replicant));
+    assert_eq!(cluster.execute(1, 1, revoke_token(7)), Reply::Done);
+    let unknown = token_rejection(TokenRefusal::Unknown);
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, replicant(9))),
+        unknown
+    );
+    assert_eq!(cluster.execute(1, 1, revoke_token(7)), unknown);
     let expected = [
-        "core1: token 0000000000000007 was created, for replicant",
+        "core1: token 0000000000000007 was created for role replicant",
         "core1: token 0000000000000007 was revoked",
     ];
-    assert_eq!(cluster.log(), expected);
+    assert_eq!(cluster.event_log(), expected);
 }
 
 #[test]
-fn creating_the_same_token_again_is_no_second_one() {
-    let mut cluster = Cluster::formed();
-    cluster.one(1, 1, create(7, TokenRole::Core));
+fn token_creation_is_idempotent() {
+    let mut cluster = TestCluster::formed();
+    cluster.execute(1, 1, create_token(7, TokenRole::Core));
     cluster.time = 2_000;
-    assert_eq!(cluster.one(1, 1, create(7, TokenRole::Core)), Reply::Done);
+    assert_eq!(
+        cluster.execute(1, 1, create_token(7, TokenRole::Core)),
+        Reply::Done
+    );
     assert_eq!(cluster.token(7).unwrap().created, Timestamp::new(1_000));
     let id = TokenId::new(7);
-    let taken = Reply::Rejected(Rejection::TokenTaken { id });
-    let with = |role, key, lifetime_ms| Command::CreateToken {
+    let id_taken = Reply::Rejected(Rejection::TokenIdInUse { id });
+    let create_with = |role, key, lifetime_ms| Command::CreateToken {
         id,
         role,
         key: [key; 32],
         lifetime_ms,
     };
-    for other in [
-        with(TokenRole::Replicant, 7, LIFETIME_MS),
-        with(TokenRole::Core, 8, LIFETIME_MS),
-        with(TokenRole::Core, 7, LIFETIME_MS + 1),
+    for conflicting in [
+        create_with(TokenRole::Replicant, 7, LIFETIME_MS),
+        create_with(TokenRole::Core, 8, LIFETIME_MS),
+        create_with(TokenRole::Core, 7, LIFETIME_MS + 1),
     ] {
-        assert_eq!(cluster.one(1, 1, other), taken);
+        assert_eq!(cluster.execute(1, 1, conflicting), id_taken);
     }
-    assert_eq!(cluster.log().len(), 1);
-    // Expired is gone: the id may be taken again, by anything.
+    assert_eq!(cluster.event_log().len(), 1);
+    // The ID of an expired token can be reused with any parameters.
     cluster.time = 61_000;
-    let again = with(TokenRole::Replicant, 8, LIFETIME_MS);
-    assert_eq!(cluster.one(1, 1, again), Reply::Done);
+    let reuse_id = create_with(TokenRole::Replicant, 8, LIFETIME_MS);
+    assert_eq!(cluster.execute(1, 1, reuse_id), Reply::Done);
     assert_eq!(cluster.token(7).unwrap().created, Timestamp::new(61_000));
 }
 
 #[test]
-fn lifetimes_and_numbers_of_tokens_are_bounded() {
-    let mut cluster = Cluster::formed();
-    let with = |id, lifetime_ms| Command::CreateToken {
+fn token_lifetime_and_count_are_limited() {
+    let mut cluster = TestCluster::formed();
+    let create_with = |id, lifetime_ms| Command::CreateToken {
         id: TokenId::new(id),
         role: TokenRole::Core,
         key: [0; 32],
         lifetime_ms,
     };
-    let (least, most) = (limits::MIN_TOKEN_LIFETIME_MS, limits::MAX_TOKEN_LIFETIME_MS);
-    let lifetime = Reply::Rejected(Rejection::TokenLifetime);
+    let (min_lifetime, max_lifetime) =
+        (limits::MIN_TOKEN_LIFETIME_MS, limits::MAX_TOKEN_LIFETIME_MS);
+    let bad_lifetime = Reply::Rejected(Rejection::InvalidTokenLifetime);
     for (lifetime_ms, expected) in [
-        (least - 1, lifetime.clone()),
-        (least, Reply::Done),
-        (most, Reply::Done),
-        (most + 1, lifetime.clone()),
-        (u64::MAX, lifetime),
+        (min_lifetime - 1, bad_lifetime.clone()),
+        (min_lifetime, Reply::Done),
+        (max_lifetime, Reply::Done),
+        (max_lifetime + 1, bad_lifetime.clone()),
+        (u64::MAX, bad_lifetime),
     ] {
-        let reply = cluster.one(1, 1, with(lifetime_ms, lifetime_ms));
+        let reply = cluster.execute(1, 1, create_with(lifetime_ms, lifetime_ms));
         assert_eq!(reply, expected, "{lifetime_ms}");
     }
-    let many = (0..limits::MAX_TOKENS as u64 - 2).map(|id| with(id, LIFETIME_MS));
-    cluster.outcome(1, 1, many.collect()).unwrap();
+    let commands = (0..limits::MAX_TOKENS as u64 - 2).map(|id| create_with(id, LIFETIME_MS));
+    cluster.submit(1, 1, commands.collect()).unwrap();
     assert_eq!(cluster.state.tokens().count(), limits::MAX_TOKENS);
     let too_many = Reply::Rejected(Rejection::TooLarge {
-        what: CommandLimit::Tokens,
+        kind: CommandLimit::Tokens,
         limit: limits::MAX_TOKENS as u64,
     });
-    assert_eq!(cluster.one(1, 1, with(5_000_000, LIFETIME_MS)), too_many);
-    // What has expired makes room, and a command that is refused removes nothing.
+    assert_eq!(
+        cluster.execute(1, 1, create_with(5_000_000, LIFETIME_MS)),
+        too_many
+    );
+    // A rejected command removes nothing, but an expired token makes room for a new one.
     assert_eq!(cluster.state.tokens().count(), limits::MAX_TOKENS);
     cluster.time = 2_000;
-    assert_eq!(cluster.one(1, 1, with(5_000_000, LIFETIME_MS)), Reply::Done);
+    assert_eq!(
+        cluster.execute(1, 1, create_with(5_000_000, LIFETIME_MS)),
+        Reply::Done
+    );
     assert_eq!(cluster.state.tokens().count(), limits::MAX_TOKENS);
-    assert!(cluster.token(least).is_none());
+    assert!(cluster.token(min_lifetime).is_none());
 }
 
 #[test]
-fn a_token_outlives_the_core_it_admitted() {
-    let mut cluster = Cluster::formed();
-    cluster.one(1, 1, create(7, TokenRole::Core));
-    cluster.one(1, 1, join_with(7, core(3)));
+fn token_stays_used_after_its_core_is_removed() {
+    let mut cluster = TestCluster::formed();
+    cluster.execute(1, 1, create_token(7, TokenRole::Core));
+    cluster.execute(1, 1, join_with_token(7, core(3)));
     let node = NodeId::new(3);
-    cluster.outcome(3, 1, vec![up(1)]).unwrap();
-    cluster.one(1, 1, Command::RemoveMember { node });
-    let back = cluster.one(1, 1, join_with(7, core(3)));
-    let entombed = Rejection::Join(JoinRefusal::Entombed { node });
-    assert_eq!(back, Reply::Rejected(entombed));
-    let used = refused(TokenRefusal::Used { by: node });
-    assert_eq!(cluster.one(1, 1, join_with(7, core(4))), used);
-    assert_eq!(cluster.restored().token(TokenId::new(7)), cluster.token(7));
+    cluster.submit(3, 1, vec![member_up(1)]).unwrap();
+    cluster.execute(1, 1, Command::RemoveMember { node });
+    let rejoin_reply = cluster.execute(1, 1, join_with_token(7, core(3)));
+    let removed = Rejection::Join(JoinRefusal::Removed { node });
+    assert_eq!(rejoin_reply, Reply::Rejected(removed));
+    let already_used = token_rejection(TokenRefusal::Used { by: node });
+    assert_eq!(
+        cluster.execute(1, 1, join_with_token(7, core(4))),
+        already_used
+    );
+    assert_eq!(
+        cluster.snapshot_round_trip().token(TokenId::new(7)),
+        cluster.token(7)
+    );
 }
 
 #[test]
 fn authorities_rotate_one_at_a_time() {
-    let mut cluster = Cluster::formed();
-    let wrong = |expected| Reply::Rejected(Rejection::AuthoritySerial { expected });
-    let newest = Reply::Rejected(Rejection::NewestAuthority);
-    let under_way = Reply::Rejected(Rejection::RotationUnderWay);
-    let remove_for = |serial, ids: &[u64]| Command::RemoveAuthority {
+    let mut cluster = TestCluster::formed();
+    let wrong_serial = |expected| Reply::Rejected(Rejection::WrongAuthoritySerial { expected });
+    let is_newest = Reply::Rejected(Rejection::NewestAuthority);
+    let rotation_in_progress = Reply::Rejected(Rejection::RotationInProgress);
+    let remove_with_renewed = |serial, ids: &[u64]| Command::RemoveAuthority {
         serial,
         renewed: ids.iter().copied().map(NodeId::new).collect(),
     };
-    let remove = |serial| remove_for(serial, &[1, 2, 3]);
+    let remove = |serial| remove_with_renewed(serial, &[1, 2, 3]);
     let node = NodeId::new(2);
-    let needed = Reply::Rejected(Rejection::AuthorityNeeded { node });
+    let still_needed = Reply::Rejected(Rejection::AuthorityInUse { node });
     for (command, expected, serials) in [
         (remove(1), Reply::Done, vec![]),
-        (add_authority(0, "a"), wrong(1), vec![]),
-        (add_authority(2, "a"), wrong(1), vec![]),
+        (add_authority(0, "a"), wrong_serial(1), vec![]),
+        (add_authority(2, "a"), wrong_serial(1), vec![]),
         (add_authority(1, "a"), Reply::Done, vec![1]),
         (add_authority(1, "a"), Reply::Done, vec![1]),
-        (add_authority(1, "b"), wrong(2), vec![1]),
-        (add_authority(3, "b"), wrong(2), vec![1]),
-        (remove(1), newest.clone(), vec![1]),
+        (add_authority(1, "b"), wrong_serial(2), vec![1]),
+        (add_authority(3, "b"), wrong_serial(2), vec![1]),
+        (remove(1), is_newest.clone(), vec![1]),
         (add_authority(2, "b"), Reply::Done, vec![1, 2]),
         (add_authority(1, "a"), Reply::Done, vec![1, 2]),
-        (add_authority(3, "c"), under_way, vec![1, 2]),
-        (remove(2), newest, vec![1, 2]),
-        (remove_for(1, &[1, 3]), needed, vec![1, 2]),
+        (add_authority(3, "c"), rotation_in_progress, vec![1, 2]),
+        (remove(2), is_newest, vec![1, 2]),
+        (remove_with_renewed(1, &[1, 3]), still_needed, vec![1, 2]),
         (remove(1), Reply::Done, vec![2]),
-        (remove_for(1, &[]), Reply::Done, vec![2]),
-        (add_authority(1, "a"), wrong(3), vec![2]),
+        (remove_with_renewed(1, &[]), Reply::Done, vec![2]),
+        (add_authority(1, "a"), wrong_serial(3), vec![2]),
         (add_authority(3, "c"), Reply::Done, vec![2, 3]),
     ] {
-        let said = format!("{command:?}");
-        assert_eq!(cluster.one(1, 1, command), expected, "{said}");
-        assert_eq!(cluster.serials(), serials, "{said}");
-        let restored = cluster.restored();
+        let description = format!("{command:?}");
+        assert_eq!(cluster.execute(1, 1, command), expected, "{description}");
+        assert_eq!(cluster.serials(), serials, "{description}");
+        let restored = cluster.snapshot_round_trip();
         assert!(restored.authorities().eq(cluster.state.authorities()));
     }
     let expected = [
@@ -290,12 +342,12 @@ fn authorities_rotate_one_at_a_time() {
         "core1: certificate authority 1 was removed",
         "core1: certificate authority 3 was added",
     ];
-    assert_eq!(cluster.log(), expected);
+    assert_eq!(cluster.event_log(), expected);
 }
 
 #[test]
 fn authorities_are_bounded_in_size() {
-    let mut cluster = Cluster::formed();
+    let mut cluster = TestCluster::formed();
     let (certificate, key) = (
         limits::MAX_AUTHORITY_CERTIFICATE_BYTES,
         limits::MAX_AUTHORITY_KEY_BYTES,
@@ -306,11 +358,11 @@ fn authorities_are_bounded_in_size() {
             certificate: vec![1; certificate],
             key: SecretKey::new(vec![2; key]),
         };
-        cluster.one(1, 1, command)
+        cluster.execute(1, 1, command)
     };
-    let too_large = |what, limit: usize| {
+    let too_large = |kind, limit: usize| {
         let limit = limit as u64;
-        Reply::Rejected(Rejection::TooLarge { what, limit })
+        Reply::Rejected(Rejection::TooLarge { kind, limit })
     };
     assert_eq!(
         add(certificate + 1, key),
@@ -323,21 +375,21 @@ fn authorities_are_bounded_in_size() {
     assert_eq!(add(certificate, key), Reply::Done);
 }
 
-/// Commands and authorities end up in logs; keys must not.
+/// Commands and CAs may be logged with `Debug`, which must not reveal private keys.
 #[test]
-fn keys_are_not_shown() {
-    let mut cluster = Cluster::formed();
+fn debug_output_redacts_private_keys() {
+    let mut cluster = TestCluster::formed();
     let command = Command::AddAuthority {
         serial: 1,
         certificate: b"open".to_vec(),
         key: SecretKey::new(vec![211; 3]),
     };
-    cluster.one(1, 1, command.clone());
+    cluster.execute(1, 1, command.clone());
     let (_, authority) = cluster.state.authorities().next().unwrap();
     assert_eq!(authority.key.as_bytes(), [211; 3]);
-    let shown = format!("{command:?} {authority:?} {:?}", cluster.state);
+    let output = format!("{command:?} {authority:?} {:?}", cluster.state);
     assert!(
-        shown.contains("redacted") && !shown.contains("211"),
-        "{shown}"
+        output.contains("redacted") && !output.contains("211"),
+        "{output}"
     );
 }

@@ -1,35 +1,38 @@
-//! Sessions go on wherever their clients come back.
+//! Tests of persistent sessions in the cluster state machine: takeover by another node, expiry and
+//! subscriptions. Also defines the session command builders that sibling test modules use.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::harness::{Cluster, claim, client, down, filter, up};
+use super::harness::{TestCluster, claim, client, filter, member_down, member_up};
 use super::*;
 use crate::Target;
 use crate::ids::{Epoch, Offset};
 use crate::retained::QoS;
 use crate::session::{
-    Cursor, LEAVE_MS, SessionCheckpoint, SessionGrant, SessionRequest, Subscription,
+    Cursor, HANDOVER_TIMEOUT_MS, SessionCheckpoint, SessionGrant, SessionRequest, Subscription,
     SubscriptionParams, SubscriptionRequest,
 };
 use crate::state::notice::Notice;
 use crate::state::view::ClusterView;
 
-pub(super) fn wish(expected: Option<u64>, expiry_s: u32) -> SessionRequest {
+/// A request that resumes or creates a session without waiting for a handover. `expected` is the
+/// current owner's epoch.
+pub(super) fn session_request(expected: Option<u64>, expiry_s: u32) -> SessionRequest {
     SessionRequest {
         expected: expected.map(|revision| Epoch::new(Revision::new(revision))),
-        is_clean: false,
+        clean_start: false,
         expiry_s,
         user: None,
         will: None,
-        positions: vec![position(0, 5, &[])],
-        is_known: false,
-        is_urgent: true,
+        cursors: vec![cursor(0, 5, &[])],
+        has_local_state: false,
+        force_takeover: true,
     }
 }
 
-pub(super) fn position(shard: u8, next: u64, received: &[u64]) -> Cursor {
+pub(super) fn cursor(shard: u8, next: u64, received: &[u64]) -> Cursor {
     Cursor {
         shard,
         next: Offset::new(next),
@@ -38,20 +41,20 @@ pub(super) fn position(shard: u8, next: u64, received: &[u64]) -> Cursor {
     }
 }
 
-pub(super) fn enter(name: &str, wish: SessionRequest) -> Command {
+pub(super) fn claim_session(name: &str, request: SessionRequest) -> Command {
     let client = client(name);
-    Command::ClaimSession { client, wish }
+    Command::ClaimSession { client, request }
 }
 
 pub(super) fn subscribe(name: &str, epoch: u64, text: &str, qos: QoS) -> Command {
     Command::Subscribe {
         client: client(name),
-        wish: SubscriptionRequest {
+        request: SubscriptionRequest {
             epoch: Epoch::new(Revision::new(epoch)),
             subscription: Subscription {
                 filter: filter(text),
                 since: Revision::default(),
-                terms: SubscriptionParams {
+                params: SubscriptionParams {
                     qos,
                     no_local: false,
                     retain_as_published: true,
@@ -63,18 +66,18 @@ pub(super) fn subscribe(name: &str, epoch: u64, text: &str, qos: QoS) -> Command
     }
 }
 
-pub(super) fn note(name: &str, epoch: u64, positions: Vec<Cursor>) -> Command {
-    Command::NoteProgress {
+pub(super) fn commit_cursors(name: &str, epoch: u64, positions: Vec<Cursor>) -> Command {
+    Command::CommitCursors {
         client: client(name),
         epoch: Epoch::new(Revision::new(epoch)),
-        progress: SessionCheckpoint {
-            positions,
-            taken: vec![3],
+        checkpoint: SessionCheckpoint {
+            cursors: positions,
+            awaiting_rel: vec![3],
         },
     }
 }
 
-pub(super) fn leave(name: &str, epoch: u64, expiry_s: Option<u32>) -> Command {
+pub(super) fn leave_session(name: &str, epoch: u64, expiry_s: Option<u32>) -> Command {
     Command::LeaveSession {
         client: client(name),
         epoch: Epoch::new(Revision::new(epoch)),
@@ -82,239 +85,271 @@ pub(super) fn leave(name: &str, epoch: u64, expiry_s: Option<u32>) -> Command {
     }
 }
 
-pub(super) fn entered(reply: Reply) -> SessionGrant {
+pub(super) fn expect_grant(reply: Reply) -> SessionGrant {
     match reply {
-        Reply::Entered(entrance) => entrance,
+        Reply::SessionClaimed(grant) => grant,
         other => panic!("{other:?}"),
     }
 }
 
-/// Who gets a topic, in words.
+/// The route targets that match `topic`, as sorted `Debug` strings.
 pub(super) fn targets(view: &ClusterView, topic: &str) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut targets = Vec::new();
     let topic = TopicName::new(topic).unwrap();
-    view.for_each_target(&topic, |target| found.push(format!("{target:?}")));
-    found.sort();
-    found
+    view.for_each_target(&topic, |target| targets.push(format!("{target:?}")));
+    targets.sort();
+    targets
 }
 
-pub(super) fn reader(node: u64) -> String {
-    format!("{:?}", Target::Reader(NodeId::new(node)))
+/// The `targets` entry for a node that reads the topic from the message log.
+pub(super) fn reader_target(node: u64) -> String {
+    format!("{:?}", Target::LogReader(NodeId::new(node)))
 }
 
 #[test]
-fn a_session_goes_on_at_another_node() {
-    let mut cluster = Cluster::formed();
-    let first = entered(cluster.one(1, 1, enter("a", wish(None, 60))));
+fn session_resumes_on_another_node() {
+    let mut cluster = TestCluster::formed();
+    let first = expect_grant(cluster.execute(1, 1, claim_session("a", session_request(None, 60))));
     let epoch = first.epoch.revision().get();
-    assert_eq!((first.before, first.progress.positions.len()), (None, 1));
+    assert_eq!(
+        (first.previous_epoch, first.checkpoint.cursors.len()),
+        (None, 1)
+    );
     for (text, qos) in [
         ("t/+", QoS::AtLeastOnce),
         ("t/0", QoS::AtMostOnce),
         ("$share/g/t/1", QoS::AtMostOnce),
     ] {
-        let first = cluster.one(1, 1, subscribe("a", epoch, text, qos));
-        assert!(matches!(first, Reply::Subscribed { .. }), "{first:?}");
-        // It is as it was.
-        let again = cluster.one(1, 1, subscribe("a", epoch, text, qos));
-        assert_eq!(again, first);
+        let reply = cluster.execute(1, 1, subscribe("a", epoch, text, qos));
+        assert!(matches!(reply, Reply::Subscribed { .. }), "{reply:?}");
+        // Repeating the subscription changes nothing.
+        let repeated_reply = cluster.execute(1, 1, subscribe("a", epoch, text, qos));
+        assert_eq!(repeated_reply, reply);
     }
-    // The one that has to arrive, and is nobody else's.
-    assert_eq!(targets(cluster.state.view(), "t/1"), ["Log", &reader(1)]);
-    let mut progress = vec![position(0, 9, &[10]), position(1, 3, &[])];
+    // Only the non-shared QoS 1 subscription creates message log routes.
     assert_eq!(
-        cluster.one(1, 1, note("a", epoch, progress.clone())),
+        targets(cluster.state.view(), "t/1"),
+        ["Log", &reader_target(1)]
+    );
+    let mut cursors = vec![cursor(0, 9, &[10]), cursor(1, 3, &[])];
+    assert_eq!(
+        cluster.execute(1, 1, commit_cursors("a", epoch, cursors.clone())),
         Reply::Done
     );
-    // Nobody goes back, and what the client has it has.
-    cluster.one(1, 1, note("a", epoch, vec![position(0, 8, &[8, 10, 12])]));
-    progress[0] = position(0, 9, &[10, 12]);
+    // A cursor never moves backwards, but newly confirmed QoS 2 messages are recorded.
+    cluster.execute(
+        1,
+        1,
+        commit_cursors("a", epoch, vec![cursor(0, 8, &[8, 10, 12])]),
+    );
+    cursors[0] = cursor(0, 9, &[10, 12]);
 
     cluster.time += 7;
-    cluster.one(2, 1, down(1, 1));
+    cluster.execute(2, 1, member_down(1, 1));
     assert_eq!(targets(cluster.state.view(), "t/1"), ["Log"]);
-    let second = entered(cluster.one(2, 1, enter("a", wish(None, 60))));
+    let second = expect_grant(cluster.execute(2, 1, claim_session("a", session_request(None, 60))));
     assert_eq!(second.session, first.session);
-    assert_eq!(second.before, Some(first.epoch));
-    assert_eq!(second.seen, Timestamp::new(cluster.time));
-    // Nobody knows what the first node has sent.
-    let lost = |position: Cursor| Cursor {
+    assert_eq!(second.previous_epoch, Some(first.epoch));
+    assert_eq!(second.sent_until, Timestamp::new(cluster.time));
+    // The first node went down without a handover, so any message may have been sent.
+    let with_unknown_sent = |original: Cursor| Cursor {
         sent: Offset::new(u64::MAX),
-        ..position
+        ..original
     };
-    let progress = progress.into_iter().map(lost).collect();
+    let cursors = cursors.into_iter().map(with_unknown_sent).collect();
     assert_eq!(
-        second.progress,
+        second.checkpoint,
         SessionCheckpoint {
-            positions: progress,
-            taken: vec![3]
+            cursors,
+            awaiting_rel: vec![3]
         }
     );
     assert_eq!(second.subscriptions.len(), 3);
-    // What is not logged comes from the nodes of its publishers, from the first moment on.
+    // The claim immediately adds direct routes for the subscriptions that are not logged.
     let targets_now = targets(cluster.state.view(), "t/1");
     let member = r#"Group { filter: "$share/g/t/1", members: [NodeId(0000000000000002)] }"#;
-    assert_eq!(targets_now, [member, "Log", &reader(2)]);
+    assert_eq!(targets_now, [member, "Log", &reader_target(2)]);
 
-    // What the first node has to say comes too late.
-    cluster.one(1, 2, up(2));
-    let late = cluster.one(1, 2, note("a", epoch, vec![position(0, 99, &[])]));
-    assert!(matches!(late, Reply::Rejected(Rejection::ClaimLost { .. })));
-    let again = second.epoch.revision().get();
+    // A checkpoint from the previous owner is rejected.
+    cluster.execute(1, 2, member_up(2));
+    let stale_reply = cluster.execute(1, 2, commit_cursors("a", epoch, vec![cursor(0, 99, &[])]));
+    assert!(matches!(
+        stale_reply,
+        Reply::Rejected(Rejection::ClaimLost { .. })
+    ));
+    let second_epoch = second.epoch.revision().get();
     let third = SessionRequest {
-        is_known: true,
-        ..wish(Some(again), 60)
+        has_local_state: true,
+        ..session_request(Some(second_epoch), 60)
     };
-    let third = entered(cluster.one(2, 1, enter("a", third)));
+    let third = expect_grant(cluster.execute(2, 1, claim_session("a", third)));
     assert_eq!(third.subscriptions, []);
-    cluster.restored();
+    cluster.snapshot_round_trip();
 }
 
 #[test]
-fn a_session_is_left_in_order_before_another_node_has_it() {
-    let mut cluster = Cluster::formed();
-    let first = entered(cluster.one(1, 1, enter("a", wish(None, 60))));
+fn takeover_waits_for_handover_by_the_owner() {
+    let mut cluster = TestCluster::formed();
+    let first = expect_grant(cluster.execute(1, 1, claim_session("a", session_request(None, 60))));
     let epoch = first.epoch.revision().get();
-    let patient = || SessionRequest {
-        is_urgent: false,
-        ..wish(Some(epoch), 60)
+    let unforced_request = || SessionRequest {
+        force_takeover: false,
+        ..session_request(Some(epoch), 60)
     };
-    let ask = cluster.request(2, 1, vec![enter("a", patient())]);
-    let asked = cluster.apply(vec![ask]);
-    let replies = &asked.outcomes[0].as_ref().unwrap().replies;
-    assert_eq!(*replies, [Reply::Awaited]);
-    let wanted = Notice::Wanted {
+    let request = cluster.request(2, 1, vec![claim_session("a", unforced_request())]);
+    let applied = cluster.apply(vec![request]);
+    let replies = &applied.outcomes[0].as_ref().unwrap().replies;
+    assert_eq!(*replies, [Reply::HandoverPending]);
+    let handover_requested = Notice::HandoverRequested {
         client: client("a"),
         epoch: first.epoch,
     };
-    assert_eq!(asked.notices, [(NodeId::new(1), wanted)]);
-    cluster.one(1, 1, subscribe("a", epoch, "t", QoS::AtLeastOnce));
-    assert_eq!(targets(cluster.state.view(), "t"), ["Log", &reader(1)]);
-    let leave = leave("a", epoch, Some(60));
-    let leave = cluster.request(1, 1, vec![leave]);
-    let left = Notice::Left {
+    assert_eq!(applied.notices, [(NodeId::new(1), handover_requested)]);
+    cluster.execute(1, 1, subscribe("a", epoch, "t", QoS::AtLeastOnce));
+    assert_eq!(
+        targets(cluster.state.view(), "t"),
+        ["Log", &reader_target(1)]
+    );
+    let command = leave_session("a", epoch, Some(60));
+    let request = cluster.request(1, 1, vec![command]);
+    let handover_done = Notice::HandoverComplete {
         client: client("a"),
     };
-    assert_eq!(cluster.apply(vec![leave]).notices, [(NodeId::new(2), left)]);
+    assert_eq!(
+        cluster.apply(vec![request]).notices,
+        [(NodeId::new(2), handover_done)]
+    );
     // The route stays until another node claims the session.
-    assert_eq!(targets(cluster.state.view(), "t"), ["Log", &reader(1)]);
-    cluster.restored();
-    let second = entered(cluster.one(2, 1, enter("a", patient())));
-    assert_eq!(second.progress.positions, [position(0, 5, &[])]);
-    // One that does not leave is not waited for.
-    let urgent = wish(Some(second.epoch.revision().get()), 60);
-    let third = entered(cluster.one(1, 1, enter("a", urgent)));
-    let doubtful = Offset::new(u64::MAX);
-    assert_eq!(third.progress.positions[0].sent, doubtful);
-    // Nor is it waited for again by whoever comes after a while.
-    let patient = || SessionRequest {
-        is_urgent: false,
-        ..wish(Some(third.epoch.revision().get()), 60)
+    assert_eq!(
+        targets(cluster.state.view(), "t"),
+        ["Log", &reader_target(1)]
+    );
+    cluster.snapshot_round_trip();
+    let second = expect_grant(cluster.execute(2, 1, claim_session("a", unforced_request())));
+    assert_eq!(second.checkpoint.cursors, [cursor(0, 5, &[])]);
+    // A forced takeover does not wait for the owner.
+    let forced_request = session_request(Some(second.epoch.revision().get()), 60);
+    let third = expect_grant(cluster.execute(1, 1, claim_session("a", forced_request)));
+    let unknown_sent = Offset::new(u64::MAX);
+    assert_eq!(third.checkpoint.cursors[0].sent, unknown_sent);
+    // Once the handover timeout has passed, an unforced claim succeeds too.
+    let unforced_request = || SessionRequest {
+        force_takeover: false,
+        ..session_request(Some(third.epoch.revision().get()), 60)
     };
-    let reply = cluster.one(2, 1, enter("a", patient()));
-    assert_eq!(reply, Reply::Awaited);
-    cluster.time += LEAVE_MS;
-    let fourth = entered(cluster.one(2, 1, enter("a", patient())));
-    assert_eq!(fourth.progress.positions[0].sent, doubtful);
+    let reply = cluster.execute(2, 1, claim_session("a", unforced_request()));
+    assert_eq!(reply, Reply::HandoverPending);
+    cluster.time += HANDOVER_TIMEOUT_MS;
+    let fourth = expect_grant(cluster.execute(2, 1, claim_session("a", unforced_request())));
+    assert_eq!(fourth.checkpoint.cursors[0].sent, unknown_sent);
 }
 
 #[test]
-fn a_session_ends_by_time_by_a_clean_start_and_with_another_kind_of_claim() {
-    let mut cluster = Cluster::formed();
-    let subscribed = |cluster: &mut Cluster, wish: SessionRequest| {
-        let entrance = entered(cluster.one(1, 1, enter("a", wish)));
-        let epoch = entrance.epoch.revision().get();
-        cluster.one(1, 1, subscribe("a", epoch, "t", QoS::AtLeastOnce));
+fn session_ends_on_expiry_clean_start_or_plain_claim() {
+    let mut cluster = TestCluster::formed();
+    let claim_and_subscribe = |cluster: &mut TestCluster, request: SessionRequest| {
+        let grant = expect_grant(cluster.execute(1, 1, claim_session("a", request)));
+        let epoch = grant.epoch.revision().get();
+        cluster.execute(1, 1, subscribe("a", epoch, "t", QoS::AtLeastOnce));
         epoch
     };
-    let epoch = subscribed(&mut cluster, wish(None, 60));
+    let epoch = claim_and_subscribe(&mut cluster, session_request(None, 60));
     let clean = SessionRequest {
-        is_clean: true,
-        ..wish(Some(epoch), 60)
+        clean_start: true,
+        ..session_request(Some(epoch), 60)
     };
-    let entrance = entered(cluster.one(1, 1, enter("a", clean)));
-    assert_eq!(entrance.before, None);
+    let grant = expect_grant(cluster.execute(1, 1, claim_session("a", clean)));
+    assert_eq!(grant.previous_epoch, None);
     assert!(targets(cluster.state.view(), "t").is_empty());
 
-    let epoch = subscribed(
+    let epoch = claim_and_subscribe(
         &mut cluster,
-        wish(Some(entrance.epoch.revision().get()), 60),
+        session_request(Some(grant.epoch.revision().get()), 60),
     );
-    cluster.one(1, 1, claim("a", Some(epoch)));
+    cluster.execute(1, 1, claim("a", Some(epoch)));
     assert_eq!(cluster.state.session_count(), 0);
     assert!(targets(cluster.state.view(), "t").is_empty());
 
-    let held = cluster.owner_of("a").unwrap().1;
-    let epoch = subscribed(&mut cluster, wish(Some(held), 60));
-    cluster.one(1, 1, leave("a", epoch, Some(5)));
+    let owner_epoch = cluster.owner_of("a").unwrap().1;
+    let epoch = claim_and_subscribe(&mut cluster, session_request(Some(owner_epoch), 60));
+    cluster.execute(1, 1, leave_session("a", epoch, Some(5)));
     cluster.time += 6_000;
-    // The node that has it ends it by itself.
-    cluster.one(2, 1, Command::EndSessions);
+    // The owner gets a grace period in which to end the expired session itself.
+    cluster.execute(2, 1, Command::ExpireSessions);
     assert_eq!(cluster.state.session_count(), 1);
     cluster.time += 10_000;
     assert!(
         cluster
             .state
-            .has_ended_sessions(Timestamp::new(cluster.time))
+            .has_expired_sessions(Timestamp::new(cluster.time))
     );
-    let end = cluster.request(2, 1, vec![Command::EndSessions]);
-    let applied = cluster.apply(vec![end]);
+    let request = cluster.request(2, 1, vec![Command::ExpireSessions]);
+    let applied = cluster.apply(vec![request]);
     assert_eq!(cluster.state.session_count(), 0);
     assert!(matches!(applied.notices[..], [(_, Notice::Kicked { .. })]));
     assert_eq!(cluster.owner_of("a"), None);
 
-    // One that is over is not there for who comes too late, though nobody has ended it.
-    // One without an expiry ends with its connection.
-    let epoch = subscribed(&mut cluster, wish(None, 60));
-    let entrance = entered(cluster.one(1, 1, enter("a", wish(Some(epoch), 0))));
-    assert_eq!(entrance.subscriptions.len(), 1);
-    let held = cluster.owner_of("a").unwrap().1;
-    let entrance = entered(cluster.one(2, 1, enter("a", wish(Some(held), 60))));
-    assert_eq!((entrance.before, entrance.subscriptions.len()), (None, 0));
-    // There is none to go on with.
-    let held = cluster.owner_of("b");
-    let claimed = cluster.one(2, 1, enter("b", wish(held.map(|it| it.1), 0)));
+    // An expired session cannot be resumed, even if it has not been deleted yet. A session with
+    // expiry 0 ends with its connection.
+    let epoch = claim_and_subscribe(&mut cluster, session_request(None, 60));
+    let grant =
+        expect_grant(cluster.execute(1, 1, claim_session("a", session_request(Some(epoch), 0))));
+    assert_eq!(grant.subscriptions.len(), 1);
+    let owner_epoch = cluster.owner_of("a").unwrap().1;
+    let grant = expect_grant(cluster.execute(
+        2,
+        1,
+        claim_session("a", session_request(Some(owner_epoch), 60)),
+    ));
+    assert_eq!((grant.previous_epoch, grant.subscriptions.len()), (None, 0));
+    // With expiry 0 and no session to resume, no session is created.
+    let owner = cluster.owner_of("b");
+    let claimed = cluster.execute(
+        2,
+        1,
+        claim_session("b", session_request(owner.map(|owner| owner.1), 0)),
+    );
     assert!(matches!(claimed, Reply::Claimed { .. }));
     assert_eq!(cluster.state.session_count(), 1);
 
-    let held = cluster.owner_of("a").unwrap().1;
-    let epoch = subscribed(&mut cluster, wish(Some(held), 60));
-    cluster.one(2, 1, down(1, 1));
+    let owner_epoch = cluster.owner_of("a").unwrap().1;
+    let epoch = claim_and_subscribe(&mut cluster, session_request(Some(owner_epoch), 60));
+    cluster.execute(2, 1, member_down(1, 1));
     cluster.time += 60_000;
     assert_eq!(cluster.state.session_count(), 1);
-    let entrance = entered(cluster.one(2, 1, enter("a", wish(None, 60))));
-    assert_eq!(entrance.before, None);
-    assert!(entrance.epoch.revision().get() > epoch);
+    let grant = expect_grant(cluster.execute(2, 1, claim_session("a", session_request(None, 60))));
+    assert_eq!(grant.previous_epoch, None);
+    assert!(grant.epoch.revision().get() > epoch);
     assert!(targets(cluster.state.view(), "t").is_empty());
 }
 
 #[test]
-fn nobody_gets_another_users_session() {
-    let mut cluster = Cluster::formed();
-    let of = |user: &str| SessionRequest {
+fn session_cannot_be_claimed_by_another_user() {
+    let mut cluster = TestCluster::formed();
+    let request_as = |user: &str| SessionRequest {
         user: Some(user.to_owned()),
-        ..wish(None, 60)
+        ..session_request(None, 60)
     };
-    entered(cluster.one(1, 1, enter("a", of("ann"))));
-    cluster.one(2, 1, down(1, 1));
-    let refused = cluster.one(2, 1, enter("a", of("bob")));
-    assert_eq!(refused, Reply::Rejected(Rejection::OtherUser));
-    // Nor does anybody end it who does not say who he is.
-    let refused = cluster.one(2, 1, claim("a", None));
-    assert_eq!(refused, Reply::Rejected(Rejection::OtherUser));
+    expect_grant(cluster.execute(1, 1, claim_session("a", request_as("ann"))));
+    cluster.execute(2, 1, member_down(1, 1));
+    let reply = cluster.execute(2, 1, claim_session("a", request_as("bob")));
+    assert_eq!(reply, Reply::Rejected(Rejection::UserMismatch));
+    // A plain claim, which carries no user name, cannot end the session either.
+    let reply = cluster.execute(2, 1, claim("a", None));
+    assert_eq!(reply, Reply::Rejected(Rejection::UserMismatch));
     assert!(
-        entered(cluster.one(2, 1, enter("a", of("ann"))))
-            .before
+        expect_grant(cluster.execute(2, 1, claim_session("a", request_as("ann"))))
+            .previous_epoch
             .is_some()
     );
 }
 
 #[derive(Clone, Debug)]
 enum Step {
-    Enter {
+    ClaimSession {
         client: usize,
         node: u64,
-        is_clean: bool,
+        clean_start: bool,
     },
     Claim {
         client: usize,
@@ -344,12 +379,12 @@ enum Step {
 const CLIENTS: [&str; 3] = ["a", "b", "c"];
 const FILTERS: [&str; 4] = ["t", "t/#", "+", "$share/g/t"];
 
-fn id_of(at: usize) -> ClientId {
-    client(CLIENTS[at])
+fn client_at(index: usize) -> ClientId {
+    client(CLIENTS[index])
 }
 
-fn filter_of(at: usize) -> TopicFilter {
-    filter(FILTERS[at])
+fn filter_at(index: usize) -> TopicFilter {
+    filter(FILTERS[index])
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -361,7 +396,7 @@ fn step() -> impl Strategy<Value = Step> {
     ];
     prop_oneof![
         4 => (client.clone(), node.clone(), prop::bool::weighted(0.2))
-            .prop_map(|(client, node, is_clean)| Step::Enter { client, node, is_clean }),
+            .prop_map(|(client, node, clean_start)| Step::ClaimSession { client, node, clean_start }),
         1 => (client.clone(), node.clone()).prop_map(|(client, node)| Step::Claim { client, node }),
         8 => (client.clone(), 0..FILTERS.len(), qos)
             .prop_map(|(client, filter, qos)| Step::Subscribe { client, filter, qos }),
@@ -375,71 +410,71 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// What the tables say after any steps is what a plain list of subscriptions says, and the
-    /// routes follow from it.
+    /// After any sequence of steps, the session tables and message log routes agree with a simple
+    /// model of each client's subscriptions.
     #[test]
-    fn subscriptions_are_those_that_were_made(steps in prop::collection::vec(step(), 1..60)) {
-        let mut cluster = Cluster::formed();
-        let mut lives = [1, 1, 1];
+    fn subscriptions_match_reference_model(steps in prop::collection::vec(step(), 1..60)) {
+        let mut cluster = TestCluster::formed();
+        let mut incarnations = [1, 1, 1];
         let mut expected = BTreeMap::<usize, BTreeMap<usize, QoS>>::new();
-        // Nobody ends the group's own session here.
+        // A shared subscription group has a session of its own, which no step here ends.
         let mut has_group = false;
         for step in steps {
-            let owner = |cluster: &Cluster, of: usize| cluster.owner_of(CLIENTS[of]);
+            let owner = |cluster: &TestCluster, client_index: usize| cluster.owner_of(CLIENTS[client_index]);
             match step {
-                Step::Enter { client, node, is_clean } => {
-                    let held = owner(&cluster, client).map(|(_, epoch)| epoch);
-                    let wish = SessionRequest { is_clean, ..wish(held, 60) };
-                    let entrance = enter(CLIENTS[client], wish);
-                    let entrance = entered(cluster.one(node, lives[node as usize], entrance));
-                    if is_clean {
+                Step::ClaimSession { client, node, clean_start } => {
+                    let owner_epoch = owner(&cluster, client).map(|(_, epoch)| epoch);
+                    let request = SessionRequest { clean_start, ..session_request(owner_epoch, 60) };
+                    let command = claim_session(CLIENTS[client], request);
+                    let grant = expect_grant(cluster.execute(node, incarnations[node as usize], command));
+                    if clean_start {
                         expected.remove(&client);
                     }
-                    let known = expected.entry(client).or_default();
-                    prop_assert_eq!(entrance.subscriptions.len(), known.len());
+                    let subscriptions = expected.entry(client).or_default();
+                    prop_assert_eq!(grant.subscriptions.len(), subscriptions.len());
                 }
                 Step::Claim { client, node } => {
-                    let held = owner(&cluster, client).map(|(_, epoch)| epoch);
-                    cluster.one(node, lives[node as usize], claim(CLIENTS[client], held));
+                    let owner_epoch = owner(&cluster, client).map(|(_, epoch)| epoch);
+                    cluster.execute(node, incarnations[node as usize], claim(CLIENTS[client], owner_epoch));
                     expected.remove(&client);
                 }
                 Step::Subscribe { client, filter, qos } => {
                     let Some((node, epoch)) = owner(&cluster, client) else { continue };
                     let command = subscribe(CLIENTS[client], epoch, FILTERS[filter], qos);
-                    let reply = cluster.one(node, lives[node as usize], command);
-                    if let Some(known) = expected.get_mut(&client) {
+                    let reply = cluster.execute(node, incarnations[node as usize], command);
+                    if let Some(subscriptions) = expected.get_mut(&client) {
                         let is_subscribed = matches!(reply, Reply::Subscribed { .. });
                         prop_assert!(is_subscribed);
-                        known.insert(filter, qos);
+                        subscriptions.insert(filter, qos);
                     }
                 }
                 Step::Unsubscribe { client, filter } => {
                     let Some((node, epoch)) = owner(&cluster, client) else { continue };
-                    cluster.one(node, lives[node as usize], Command::Unsubscribe {
-                        client: id_of(client),
+                    cluster.execute(node, incarnations[node as usize], Command::Unsubscribe {
+                        client: client_at(client),
                         epoch: Epoch::new(Revision::new(epoch)),
-                        filter: filter_of(filter),
+                        filter: filter_at(filter),
                     });
-                    expected.entry(client).and_modify(|known| { known.remove(&filter); });
+                    expected.entry(client).and_modify(|subscriptions| { subscriptions.remove(&filter); });
                 }
                 Step::Leave { client } => {
                     let Some((node, epoch)) = owner(&cluster, client) else { continue };
                     let expiry_s = epoch.is_multiple_of(2).then_some(60);
-                    let leave = leave(CLIENTS[client], epoch, expiry_s);
-                    cluster.one(node, lives[node as usize], leave);
+                    let command = leave_session(CLIENTS[client], epoch, expiry_s);
+                    cluster.execute(node, incarnations[node as usize], command);
                 }
                 Step::Release { client } => {
                     let Some((node, epoch)) = owner(&cluster, client) else { continue };
-                    cluster.one(node, lives[node as usize], Command::Release {
-                        client: id_of(client),
+                    cluster.execute(node, incarnations[node as usize], Command::Release {
+                        client: client_at(client),
                         epoch: Epoch::new(Revision::new(epoch)),
                     });
                     expected.remove(&client);
                 }
                 Step::Restart { node } => {
-                    lives[node as usize] += 1;
-                    let life = lives[node as usize];
-                    cluster.one(node, life, up(life));
+                    incarnations[node as usize] += 1;
+                    let incarnation = incarnations[node as usize];
+                    cluster.execute(node, incarnation, member_up(incarnation));
                 }
                 Step::Wait => cluster.time += 100,
             }
@@ -450,6 +485,6 @@ proptest! {
             prop_assert_eq!(cluster.state.view().is_log_used(), is_logged || has_group);
             prop_assert_eq!(cluster.state.session_count(), expected.len() + usize::from(has_group));
         }
-        cluster.restored();
+        cluster.snapshot_round_trip();
     }
 }

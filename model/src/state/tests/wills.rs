@@ -1,9 +1,10 @@
-//! Wills go to one who publishes them, whoever dies.
+//! Tests of wills in the cluster state machine: exactly one node gets to publish a will, whichever
+//! node fails.
 
-use super::harness::{Cluster, claim, client, down, up};
+use super::harness::{TestCluster, claim, client, member_down, member_up};
 use super::*;
 use crate::ids::Epoch;
-use crate::limits::MAX_HANDED_BYTES;
+use crate::limits::MAX_HANDOVER_BYTES;
 use crate::retained::{Message, QoS};
 use crate::samples::member;
 use crate::session::will::Will;
@@ -28,35 +29,37 @@ fn epoch(revision: u64) -> Epoch {
     Epoch::new(Revision::new(revision))
 }
 
-fn claim_with(name: &str, expected: Option<u64>, will: Will) -> Command {
+fn claim_with_will(name: &str, expected: Option<u64>, will: Will) -> Command {
     Command::ClaimWithWill {
         client: client(name),
         will,
-        expected: expected.map(epoch),
+        expected_epoch: expected.map(epoch),
     }
 }
 
-fn take(name: &str, revision: u64) -> Command {
+fn take_will(name: &str, revision: u64) -> Command {
     Command::TakeWill {
         client: client(name),
         epoch: epoch(revision),
     }
 }
 
-/// Nodes 1 and 2 of two roles each, so that both serve.
-fn serving() -> Cluster {
-    let mut cluster = Cluster::formed();
+/// A cluster in which nodes 1 and 2 have both roles, so that both can serve clients.
+fn serving_cluster() -> TestCluster {
+    let mut cluster = TestCluster::formed();
     for id in [1, 2] {
         let mut member = member(id, &format!("core{id}@h"));
         member.roles = crate::cluster::member::Roles::Both;
-        cluster.state.view.fold(&Change::MemberSet(member));
+        cluster.state.view.apply_change(&Change::MemberSet(member));
     }
     cluster
 }
 
-fn claimed(reply: &Reply) -> u64 {
+fn granted_epoch(reply: &Reply) -> u64 {
     match reply {
-        Reply::Claimed { epoch } | Reply::Inherited { epoch, .. } => epoch.revision().get(),
+        Reply::Claimed { epoch } | Reply::ClaimedWithPreviousWill { epoch, .. } => {
+            epoch.revision().get()
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -64,114 +67,135 @@ fn claimed(reply: &Reply) -> u64 {
 const NO_WILL: Reply = Reply::Rejected(Rejection::NoSuchWill);
 
 #[test]
-fn the_node_that_serves_the_client_takes_it_once() {
-    let mut cluster = serving();
-    let held = claimed(&cluster.one(1, 1, claim_with("c", None, will("x", 0))));
-    assert_eq!(cluster.one(2, 1, take("c", held)), NO_WILL);
-    assert_eq!(cluster.one(1, 1, take("c", held - 1)), NO_WILL);
-    assert_eq!(cluster.one(1, 1, take("c", held)), Reply::Done);
-    assert_eq!(cluster.one(1, 1, take("c", held)), NO_WILL);
+fn only_the_owner_takes_the_will_and_only_once() {
+    let mut cluster = serving_cluster();
+    let owner_epoch =
+        granted_epoch(&cluster.execute(1, 1, claim_with_will("c", None, will("x", 0))));
+    assert_eq!(cluster.execute(2, 1, take_will("c", owner_epoch)), NO_WILL);
+    assert_eq!(
+        cluster.execute(1, 1, take_will("c", owner_epoch - 1)),
+        NO_WILL
+    );
+    assert_eq!(
+        cluster.execute(1, 1, take_will("c", owner_epoch)),
+        Reply::Done
+    );
+    assert_eq!(cluster.execute(1, 1, take_will("c", owner_epoch)), NO_WILL);
     assert!(cluster.owner_of("c").is_some());
-    cluster.restored();
+    cluster.snapshot_round_trip();
 }
 
 #[test]
-fn who_claims_the_client_next_inherits_it() {
-    let mut cluster = serving();
-    let held = claimed(&cluster.one(1, 1, claim_with("c", None, will("x", 0))));
-    let inherited = cluster.one(2, 1, claim_with("c", Some(held), will("y", 0)));
-    assert!(matches!(&inherited, Reply::Inherited { will: it, .. } if *it == will("x", 0)));
-    // The former node is too late, and the other will stands where the first did.
-    assert_eq!(cluster.one(1, 1, take("c", held)), NO_WILL);
-    let again = cluster.one(1, 1, claim("c", Some(claimed(&inherited))));
-    assert!(matches!(&again, Reply::Inherited { will: it, .. } if *it == will("y", 0)));
-    let last = cluster.one(2, 1, claim("c", Some(claimed(&again))));
+fn next_owner_inherits_the_will() {
+    let mut cluster = serving_cluster();
+    let owner_epoch =
+        granted_epoch(&cluster.execute(1, 1, claim_with_will("c", None, will("x", 0))));
+    let inherited = cluster.execute(2, 1, claim_with_will("c", Some(owner_epoch), will("y", 0)));
+    assert!(
+        matches!(&inherited, Reply::ClaimedWithPreviousWill { will: returned, .. } if *returned == will("x", 0))
+    );
+    // The previous owner can no longer take its will; the new will has replaced it.
+    assert_eq!(cluster.execute(1, 1, take_will("c", owner_epoch)), NO_WILL);
+    let reply = cluster.execute(1, 1, claim("c", Some(granted_epoch(&inherited))));
+    assert!(
+        matches!(&reply, Reply::ClaimedWithPreviousWill { will: returned, .. } if *returned == will("y", 0))
+    );
+    let last = cluster.execute(2, 1, claim("c", Some(granted_epoch(&reply))));
     assert!(matches!(last, Reply::Claimed { .. }));
 }
 
 #[test]
-fn it_ends_with_a_claim_that_is_released() {
-    let mut cluster = serving();
-    let held = claimed(&cluster.one(1, 1, claim_with("c", None, will("x", 0))));
+fn releasing_a_claim_discards_its_will() {
+    let mut cluster = serving_cluster();
+    let owner_epoch =
+        granted_epoch(&cluster.execute(1, 1, claim_with_will("c", None, will("x", 0))));
     let release = Command::Release {
         client: client("c"),
-        epoch: epoch(held),
+        epoch: epoch(owner_epoch),
     };
-    assert_eq!(cluster.one(1, 1, release), Reply::Done);
-    cluster.one(2, 1, down(1, 1));
+    assert_eq!(cluster.execute(1, 1, release), Reply::Done);
+    cluster.execute(2, 1, member_down(1, 1));
     assert!(!cluster.state.has_due_wills(Timestamp::new(u64::MAX)));
 }
 
 #[test]
-fn a_dead_nodes_wills_are_offered_until_somebody_takes_them() {
-    let mut cluster = serving();
-    let held = claimed(&cluster.one(1, 1, claim_with("at-once", None, will("x", 0))));
-    cluster.one(1, 1, claim_with("later", None, will("y", 10)));
-    cluster.one(2, 1, down(1, 1));
-    let offer = |cluster: &mut Cluster, to| {
+fn wills_of_a_down_node_are_offered_until_taken() {
+    let mut cluster = serving_cluster();
+    let owner_epoch =
+        granted_epoch(&cluster.execute(1, 1, claim_with_will("at-once", None, will("x", 0))));
+    cluster.execute(1, 1, claim_with_will("later", None, will("y", 10)));
+    cluster.execute(2, 1, member_down(1, 1));
+    let offer = |cluster: &mut TestCluster, to| {
         let to = NodeId::new(to);
         let request = cluster.request(2, 1, vec![Command::OfferWills { to }]);
         let notices = cluster.apply(vec![request]).notices;
-        let told = notices.into_iter().map(|(node, notice)| match notice {
+        let offers = notices.into_iter().map(|(node, notice)| match notice {
             Notice::WillDue { client, .. } => (node.get(), client.as_str().to_owned()),
             other => panic!("{other:?}"),
         });
-        told.collect::<Vec<_>>()
+        offers.collect::<Vec<_>>()
     };
     assert_eq!(offer(&mut cluster, 1), []);
-    let at_once = [(2, String::from("at-once"))];
-    assert_eq!(offer(&mut cluster, 2), at_once);
+    let immediate_offer = [(2, String::from("at-once"))];
+    assert_eq!(offer(&mut cluster, 2), immediate_offer);
     assert_eq!(offer(&mut cluster, 2), []);
     cluster.time += 5_000;
-    assert_eq!(offer(&mut cluster, 2), at_once);
-    assert_eq!(cluster.one(2, 1, take("at-once", held)), Reply::Done);
+    assert_eq!(offer(&mut cluster, 2), immediate_offer);
+    assert_eq!(
+        cluster.execute(2, 1, take_will("at-once", owner_epoch)),
+        Reply::Done
+    );
     cluster.time += 5_000;
     assert_eq!(offer(&mut cluster, 2), [(2, String::from("later"))]);
-    cluster.restored();
+    cluster.snapshot_round_trip();
 }
 
 #[test]
-fn a_client_that_returns_in_time_has_its_will_back() {
-    let mut cluster = serving();
-    cluster.one(1, 1, claim_with("c", None, will("x", 10)));
-    // Its node begins anew.
-    cluster.one(1, 2, up(2));
-    let again = cluster.one(2, 1, claim("c", None));
-    assert!(matches!(&again, Reply::Inherited { will: it, .. } if it.delay_s == 10));
+fn reconnect_within_will_delay_returns_the_will() {
+    let mut cluster = serving_cluster();
+    cluster.execute(1, 1, claim_with_will("c", None, will("x", 10)));
+    // The owner restarts with a new incarnation.
+    cluster.execute(1, 2, member_up(2));
+    let reply = cluster.execute(2, 1, claim("c", None));
+    assert!(
+        matches!(&reply, Reply::ClaimedWithPreviousWill { will: returned, .. } if returned.delay_s == 10)
+    );
     assert!(!cluster.state.has_due_wills(Timestamp::new(u64::MAX)));
 }
 
 #[test]
-fn the_answer_to_one_request_holds_only_so_many() {
-    let mut cluster = serving();
-    let large = || will(&"x".repeat(MAX_HANDED_BYTES / 2), 0);
+fn inherited_will_bytes_per_request_are_limited() {
+    let mut cluster = serving_cluster();
+    let large_will = || will(&"x".repeat(MAX_HANDOVER_BYTES / 2), 0);
     let names = ["a", "b", "c"];
-    let claims = names.map(|name| claim_with(name, None, large())).to_vec();
-    let replies = cluster.outcome(1, 1, claims).unwrap().replies;
-    let held = claimed(&replies[0]);
-    let claims = names.map(|name| claim(name, Some(held))).to_vec();
-    let replies = cluster.outcome(2, 1, claims).unwrap().replies;
-    assert!(matches!(replies[0], Reply::Inherited { .. }));
-    let current = Some(epoch(held));
-    let lost = Reply::Rejected(Rejection::ClaimLost { current });
-    assert_eq!(replies[1..], [lost.clone(), lost]);
-    let again = cluster.one(2, 1, claim("b", Some(held)));
-    assert!(matches!(again, Reply::Inherited { .. }));
+    let claims = names
+        .map(|name| claim_with_will(name, None, large_will()))
+        .to_vec();
+    let replies = cluster.submit(1, 1, claims).unwrap().replies;
+    let owner_epoch = granted_epoch(&replies[0]);
+    let claims = names.map(|name| claim(name, Some(owner_epoch))).to_vec();
+    let replies = cluster.submit(2, 1, claims).unwrap().replies;
+    assert!(matches!(replies[0], Reply::ClaimedWithPreviousWill { .. }));
+    let current = Some(epoch(owner_epoch));
+    let claim_lost = Reply::Rejected(Rejection::ClaimLost { current });
+    assert_eq!(replies[1..], [claim_lost.clone(), claim_lost]);
+    let reply = cluster.execute(2, 1, claim("b", Some(owner_epoch)));
+    assert!(matches!(reply, Reply::ClaimedWithPreviousWill { .. }));
 }
 
 #[test]
-fn the_node_that_serves_a_client_is_told_to_end_it() {
-    let mut cluster = serving();
+fn kick_notifies_the_owner() {
+    let mut cluster = serving_cluster();
     let kick = |name| Command::Kick {
         client: client(name),
     };
-    let absent = Reply::Rejected(Rejection::NoSuchClient);
-    assert_eq!(cluster.one(1, 1, kick("c")), absent);
-    let held = claimed(&cluster.one(1, 1, claim("c", None)));
+    let no_such_client = Reply::Rejected(Rejection::NoSuchClient);
+    assert_eq!(cluster.execute(1, 1, kick("c")), no_such_client);
+    let owner_epoch = granted_epoch(&cluster.execute(1, 1, claim("c", None)));
     let request = cluster.request(2, 1, vec![kick("c")]);
     let notice = Notice::Kicked {
         client: client("c"),
-        epoch: epoch(held),
+        epoch: epoch(owner_epoch),
     };
     let applied = cluster.apply(vec![request]);
     assert_eq!(applied.notices, [(NodeId::new(1), notice)]);

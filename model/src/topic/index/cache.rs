@@ -1,54 +1,52 @@
-//! Remembers what the last topics matched.
+//! A per-reader cache of the filters that recent topics matched in a `FilterIndex`.
 
 use std::sync::Arc;
 
 use super::FilterIndex;
 
-/// Longer topics are matched anew each time.
+/// Longer topics are not cached.
 const MAX_TOPIC_BYTES: usize = 256;
-/// So are topics with more results.
+/// Topics with more results are not cached.
 const MAX_RESULTS: usize = 64;
 
-/// A bounded memory of matches, owned by one reader of a [`FilterIndex`].
+/// A bounded, direct-mapped cache of match results, owned by one reader of a [`FilterIndex`].
 ///
-/// It holds `R`, what the reader makes of the values that match: clones of them
-/// or, better, the merged set of what it wants to know. Each result carries the
-/// stamp the index had, and is made anew once that moved on. So the index knows
-/// nothing of its caches, and many threads can read it, each with its own.
+/// `R` is whatever the reader derives from the matching values: clones of them or, preferably, a
+/// merged set. Each entry records the index's version and is recomputed when that changes. The
+/// index therefore knows nothing about its caches, and many threads can read it, each with its own.
 ///
-/// Every topic has one place where it can be; a newer one takes it over. Long
-/// topics and long results are not kept, which bounds the memory: at most
-/// 256 bytes and 64 results a place.
+/// Each topic maps to one slot and evicts its previous occupant. Memory is bounded at 256 topic
+/// bytes and 64 results per slot.
 pub struct MatchCache<R> {
-    /// Which index the results are from.
-    index: Option<Arc<()>>,
+    /// The identity of the index that the cached results came from.
+    index_identity: Option<Arc<()>>,
     slots: Box<[Slot<R>]>,
-    /// The last result that was not kept.
-    passing: Vec<R>,
+    /// Holds the most recent result that could not be cached.
+    uncached: Vec<R>,
 }
 
 struct Slot<R> {
     hash: u64,
-    stamp: u64,
-    /// Empty when the slot is.
+    version: u64,
+    /// Empty if the slot is vacant.
     topic: String,
     results: Vec<R>,
 }
 
 impl<R> MatchCache<R> {
-    /// A cache for at least `topics` topics; its size is the next power of two.
-    pub fn new(topics: usize) -> Self {
-        let slots = topics.max(1).next_power_of_two();
+    /// Creates a cache with `capacity` slots, rounded up to a power of two.
+    pub fn new(capacity: usize) -> Self {
+        let slot_count = capacity.max(1).next_power_of_two();
         Self {
-            index: None,
-            slots: (0..slots).map(|_| Slot::empty()).collect(),
-            passing: Vec::new(),
+            index_identity: None,
+            slots: (0..slot_count).map(|_| Slot::empty()).collect(),
+            uncached: Vec::new(),
         }
     }
 
-    /// What `compute` gives for `topic`, from memory if `index` has not changed
-    /// since in a way that could matter. `compute` gets an empty vector, and must
-    /// depend on nothing but the index and the topic.
+    /// Returns the cached results for `topic`, or calls `compute` if there are none or a change to
+    /// `index` may have affected them. `compute` receives an empty vector and must depend only on
+    /// the index and the topic.
     pub fn get_or_compute<V>(
         &mut self,
         index: &FilterIndex<V>,
@@ -57,38 +55,38 @@ impl<R> MatchCache<R> {
     ) -> &[R] {
         self.attach(index);
         if topic.is_empty() || topic.len() > MAX_TOPIC_BYTES {
-            self.passing.clear();
-            compute(&mut self.passing);
-            return &self.passing;
+            self.uncached.clear();
+            compute(&mut self.uncached);
+            return &self.uncached;
         }
         let hash = index.hash(topic);
-        let stamp = index.stamp(hash);
-        let place = hash as usize & (self.slots.len() - 1);
-        let slot = &mut self.slots[place];
-        if slot.hash != hash || slot.stamp != stamp || slot.topic != topic {
-            // Empty while it is computed: nothing half made is ever found.
+        let version = index.version(hash);
+        let slot_index = hash as usize & (self.slots.len() - 1);
+        let slot = &mut self.slots[slot_index];
+        if slot.hash != hash || slot.version != version || slot.topic != topic {
+            // The slot stays vacant during `compute`, so a partial result can never be returned.
             slot.topic.clear();
             slot.results.clear();
             compute(&mut slot.results);
             if slot.results.len() > MAX_RESULTS {
-                self.passing = std::mem::take(&mut slot.results);
-                return &self.passing;
+                self.uncached = std::mem::take(&mut slot.results);
+                return &self.uncached;
             }
             slot.topic.push_str(topic);
             slot.hash = hash;
-            slot.stamp = stamp;
+            slot.version = version;
         }
         &slot.results
     }
 
-    /// Forgets everything when `index` is another one than before: the stamps of
-    /// two have nothing to do with each other.
+    /// Clears the cache if `index` is not the one last used: the versions of different indexes are
+    /// unrelated.
     fn attach<V>(&mut self, index: &FilterIndex<V>) {
-        let known = self.index.as_ref();
-        if known.is_some_and(|known| Arc::ptr_eq(known, index.identity())) {
+        let current = self.index_identity.as_ref();
+        if current.is_some_and(|current| Arc::ptr_eq(current, index.identity())) {
             return;
         }
-        self.index = Some(Arc::clone(index.identity()));
+        self.index_identity = Some(Arc::clone(index.identity()));
         self.slots.iter_mut().for_each(|slot| *slot = Slot::empty());
     }
 }
@@ -106,7 +104,7 @@ impl<R> Slot<R> {
     const fn empty() -> Self {
         Self {
             hash: 0,
-            stamp: 0,
+            version: 0,
             topic: String::new(),
             results: Vec::new(),
         }

@@ -1,10 +1,10 @@
-//! A string that is stored in place when it is short.
+//! A string with small-string optimisation, used for the topic levels in the wildcard trie.
 
-/// As long as it can be without making the enum larger than its pointer needs.
+/// The most bytes that fit inline without making the enum larger than `Boxed` requires.
 const INLINE_BYTES: usize = 22;
 
-/// The levels of a topic are mostly short: in place they cost neither an
-/// allocation nor a second cache line when they are compared.
+/// Topic levels are usually short. Storing them inline avoids an allocation, and a second cache
+/// line when comparing them.
 pub(super) enum CompactText {
     Inline { len: u8, bytes: [u8; INLINE_BYTES] },
     Boxed(Box<str>),
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_every_length() {
+    fn round_trips_inline_and_boxed_lengths() {
         assert_eq!(size_of::<CompactText>(), 24);
         for length in 0..60 {
             let text = "é".repeat(length / 2) + if length % 2 == 0 { "" } else { "x" };

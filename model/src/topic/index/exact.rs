@@ -1,4 +1,5 @@
-//! Filters without wildcards: found by one look into a hash table.
+//! The part of the filter index that holds filters without wildcards, which a single hash lookup
+//! matches.
 
 use std::sync::Arc;
 
@@ -6,12 +7,12 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as TableEntry;
 
 use super::hashing::Hashing;
-use super::sharded::{SHARDS, shard_of};
-use super::shrink::shrink;
+use super::sharded::{SHARD_COUNT, shard_index};
+use super::shrink::shrink_if_sparse;
 use crate::topic::filter::{check_pattern, pattern_is_wildcard};
 
-/// Sharded like [`ShardedTable`](super::sharded::ShardedTable), with a count of
-/// changes in each shard.
+/// A hash table that is sharded like [`ShardedTable`](super::sharded::ShardedTable), with a change
+/// counter per shard.
 pub(super) struct ExactTable<V> {
     hashing: Hashing,
     shards: Box<[Shard<V>]>,
@@ -19,13 +20,13 @@ pub(super) struct ExactTable<V> {
 
 struct Shard<V> {
     entries: HashTable<Entry<V>>,
-    /// Counts the changes of this shard: a change here makes only the cached
-    /// matches of topics in this shard stale.
+    /// Incremented on every change to this shard, which invalidates only the cached matches of
+    /// topics that hash to it.
     generation: u64,
 }
 
 struct Entry<V> {
-    /// Whoever subscribed may hold it too.
+    /// The pattern. May share its allocation with the subscriber's `TopicFilter`.
     text: Arc<str>,
     value: V,
 }
@@ -34,23 +35,23 @@ impl<V> ExactTable<V> {
     pub(super) fn new(hashing: Hashing) -> Self {
         Self {
             hashing,
-            shards: (0..SHARDS).map(|_| Shard::new()).collect(),
+            shards: (0..SHARD_COUNT).map(|_| Shard::new()).collect(),
         }
     }
 
     pub(super) fn generation(&self, hash: u64) -> u64 {
-        self.shards[shard_of(hash)].generation
+        self.shards[shard_index(hash)].generation
     }
 
-    /// `hash` is that of `text`, here and below.
+    /// In this and the following methods, `hash` must be the hash of `text`.
     pub(super) fn get(&self, hash: u64, text: &str) -> Option<&V> {
-        let entries = &self.shards[shard_of(hash)].entries;
+        let entries = &self.shards[shard_index(hash)].entries;
         let found = entries.find(hash, |entry| &*entry.text == text);
         found.map(|entry| &entry.value)
     }
 
     pub(super) fn get_mut(&mut self, hash: u64, text: &str) -> Option<&mut V> {
-        let shard = &mut self.shards[shard_of(hash)];
+        let shard = &mut self.shards[shard_index(hash)];
         let found = shard.entries.find_mut(hash, |entry| &*entry.text == text);
         if found.is_some() {
             shard.generation += 1;
@@ -58,16 +59,16 @@ impl<V> ExactTable<V> {
         found.map(|entry| &mut entry.value)
     }
 
-    /// The value of `text`, made by `default` when there is none; `own` gives the text
-    /// to be kept then.
+    /// Returns the value of `text`. If it is absent, inserts `default()` under the key
+    /// `make_key()`.
     pub(super) fn entry(
         &mut self,
         hash: u64,
         text: &str,
-        own: impl FnOnce() -> Arc<str>,
+        make_key: impl FnOnce() -> Arc<str>,
         default: impl FnOnce() -> V,
     ) -> &mut V {
-        let shard = &mut self.shards[shard_of(hash)];
+        let shard = &mut self.shards[shard_index(hash)];
         shard.generation += 1;
         let hashing = &self.hashing;
         let slot = shard.entries.entry(
@@ -78,7 +79,7 @@ impl<V> ExactTable<V> {
         let occupied = match slot {
             TableEntry::Occupied(occupied) => occupied,
             TableEntry::Vacant(vacant) => vacant.insert(Entry {
-                text: own(),
+                text: make_key(),
                 value: default(),
             }),
         };
@@ -86,12 +87,12 @@ impl<V> ExactTable<V> {
     }
 
     pub(super) fn remove(&mut self, hash: u64, text: &str) -> Option<V> {
-        let shard = &mut self.shards[shard_of(hash)];
+        let shard = &mut self.shards[shard_index(hash)];
         let found = shard.entries.find_entry(hash, |entry| &*entry.text == text);
         let (entry, _) = found.ok()?.remove();
         shard.generation += 1;
         let hashing = &self.hashing;
-        shrink(&mut shard.entries, |entry| hashing.text(&entry.text));
+        shrink_if_sparse(&mut shard.entries, |entry| hashing.text(&entry.text));
         Some(entry.value)
     }
 
@@ -100,14 +101,14 @@ impl<V> ExactTable<V> {
     }
 
     pub(super) fn validate(&self) {
-        for (number, shard) in self.shards.iter().enumerate() {
+        for (index, shard) in self.shards.iter().enumerate() {
             for entry in &shard.entries {
                 let text = &*entry.text;
                 assert_eq!(check_pattern(text), Ok(()), "{text:?}");
                 assert!(!pattern_is_wildcard(text), "{text:?}");
                 let hash = self.hashing.text(text);
-                assert_eq!(shard_of(hash), number, "{text:?}");
-                assert!(self.get(hash, text).is_some(), "{text:?} is not found");
+                assert_eq!(shard_index(hash), index, "{text:?}");
+                assert!(self.get(hash, text).is_some(), "lookup of {text:?} failed");
             }
         }
     }

@@ -1,27 +1,28 @@
-//! The nodes that a walk through the trie has reached on one level.
+//! The set of trie nodes that a topic match has reached at one level of its breadth-first
+//! traversal.
 
 /// How many nodes fit without an allocation.
-const INLINE: usize = 24;
+const INLINE_CAPACITY: usize = 24;
 
 /// A list of node handles that allocates only when it becomes unusually long.
 pub(super) struct Frontier {
-    inline: [u32; INLINE],
+    inline: [u32; INLINE_CAPACITY],
     inline_len: usize,
-    /// Follows `inline`; empty unless that is full.
+    /// Overflow from `inline`; empty unless that is full.
     spilled: Vec<u32>,
 }
 
 impl Frontier {
     pub(super) const fn new() -> Self {
         Self {
-            inline: [0; INLINE],
+            inline: [0; INLINE_CAPACITY],
             inline_len: 0,
             spilled: Vec::new(),
         }
     }
 
     pub(super) fn push(&mut self, node: u32) {
-        if self.inline_len < INLINE {
+        if self.inline_len < INLINE_CAPACITY {
             self.inline[self.inline_len] = node;
             self.inline_len += 1;
         } else {

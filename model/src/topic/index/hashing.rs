@@ -1,5 +1,7 @@
-//! How the index hashes. The seed comes from outside: a fixed one makes a run
-//! repeatable, a secret one keeps clients from choosing colliding filters.
+//! The seeded hash function of the filter index.
+//!
+//! The caller supplies the seed: a fixed seed makes runs reproducible, and a secret one prevents
+//! clients from choosing filters that collide.
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -8,7 +10,7 @@ use foldhash::quality::{FixedState, FoldHasher};
 #[derive(Clone, Debug)]
 pub(super) struct Hashing {
     state: FixedState,
-    /// The bits that hashes keep: with few, tests make everything collide.
+    /// ANDed with every hash. Tests use a narrow mask to force collisions.
     #[cfg(test)]
     mask: u64,
 }
@@ -24,7 +26,7 @@ impl Hashing {
     }
 
     #[cfg(test)]
-    pub(super) fn weak(seed: u64) -> Self {
+    pub(super) fn colliding(seed: u64) -> Self {
         Self {
             mask: 3,
             ..Self::new(seed)
@@ -39,13 +41,14 @@ impl Hashing {
         self.hash(|hasher| hasher.write(bytes))
     }
 
+    /// Hashes the key of a trie edge: its parent node and its interned topic level.
     pub(super) fn edge(&self, parent: u32, segment: u32) -> u64 {
         self.hash(|hasher| hasher.write_u64(u64::from(parent) << 32 | u64::from(segment)))
     }
 
-    fn hash(&self, feed: impl FnOnce(&mut FoldHasher<'static>)) -> u64 {
+    fn hash(&self, write_input: impl FnOnce(&mut FoldHasher<'static>)) -> u64 {
         let mut hasher = self.state.build_hasher();
-        feed(&mut hasher);
+        write_input(&mut hasher);
         let hash = hasher.finish();
         #[cfg(test)]
         let hash = hash & self.mask;

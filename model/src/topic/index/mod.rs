@@ -1,13 +1,17 @@
-//! Which filters match a topic, for a million filters.
+//! An index that finds all topic filters matching a topic, designed for a million filters.
 //!
 //! ```text
-//! topic --> MatchCache --miss--> exact: one hash table, keyed by the whole topic
-//!              |                 trie:  only the filters with wildcards
-//!              `--> the same results, while the index stays as it is
+//! topic --> MatchCache --miss--> exact: hash table of the filters without wildcards
+//!              |                 trie:  the filters with wildcards
+//!              `--hit--> previous results, valid until the index changes
 //! ```
 //!
-//! Most filters have no wildcard, so they stay out of the trie: there they cost
-//! a few times as much, and each match would walk past them.
+//! Most filters have no wildcards and are kept out of the trie, where they would cost several times
+//! as much and slow down every match.
+//!
+//! `cache`, `exact` and `trie` are the three parts above. The other submodules are their building
+//! blocks: string interning (`segments`, `compact_text`), hash tables (`hashing`, `sharded`,
+//! `shrink`), node storage (`slab`) and traversal state (`frontier`).
 
 mod cache;
 mod compact_text;
@@ -32,24 +36,23 @@ use trie::WildcardTrie;
 
 use crate::topic::filter::{TopicFilter, check_pattern, pattern_is_wildcard};
 
-/// Holds one value for each filter pattern, and finds all whose pattern matches a
-/// topic.
+/// A map from filter patterns to values that can find all patterns matching a topic.
 ///
-/// A pattern is what [`TopicFilter::pattern`](crate::topic::filter::TopicFilter::pattern)
-/// returns. Inserting anything else is a bug and panics; any string may be asked
-/// for. Nothing that comes out depends on the hash seed.
+/// A pattern is what [`TopicFilter::pattern`](crate::topic::filter::TopicFilter::pattern) returns.
+/// Inserting anything else is a bug and panics, but lookups accept any string. No result depends on
+/// the hash seed.
 pub struct FilterIndex<V> {
     hashing: Hashing,
     exact: ExactTable<V>,
     wildcards: WildcardTrie<V>,
-    /// Counts the changes of `wildcards`; `exact` counts its own.
+    /// Incremented on every change to `wildcards`. `exact` has its own counters.
     wildcard_generation: u64,
-    /// Tells this index from every other one that a cache might have seen.
+    /// Compared by address, so that a cache can tell this index from any other.
     identity: Arc<()>,
 }
 
 impl<V> FilterIndex<V> {
-    /// An empty index. The seed should be secret where clients choose filters.
+    /// Creates an empty index. The seed should be secret if clients can choose the filters.
     pub fn new(hash_seed: u64) -> Self {
         Self::with_hashing(Hashing::new(hash_seed))
     }
@@ -64,7 +67,7 @@ impl<V> FilterIndex<V> {
         }
     }
 
-    /// How many patterns have a value.
+    /// The number of patterns in the index.
     pub fn len(&self) -> usize {
         self.exact.len() + self.wildcards.len()
     }
@@ -81,8 +84,8 @@ impl<V> FilterIndex<V> {
         }
     }
 
-    /// The value of `pattern`, to be changed: cached matches that could have seen
-    /// it become stale, so ask with [`get`](Self::get) if you only look.
+    /// Returns the value of `pattern` mutably. This invalidates the cached matches that may include
+    /// it, so use [`get`](Self::get) for reading.
     pub fn get_mut(&mut self, pattern: &str) -> Option<&mut V> {
         if !pattern_is_wildcard(pattern) {
             return self.exact.get_mut(self.hash(pattern), pattern);
@@ -94,44 +97,45 @@ impl<V> FilterIndex<V> {
         value
     }
 
-    /// The value of `pattern` to be changed, made by `default` if there is none.
+    /// Returns the value of `pattern`, first inserting `default()` if it is absent.
     ///
     /// # Panics
-    /// If `pattern` is not a valid one.
+    /// If `pattern` is not a valid pattern.
     pub fn get_or_insert_with(&mut self, pattern: &str, default: impl FnOnce() -> V) -> &mut V {
         let checked = check_pattern(pattern);
         assert_eq!(checked, Ok(()), "{pattern:?} is not a filter pattern");
         self.entry(pattern, || pattern.into(), default)
     }
 
-    /// The same for the pattern of a filter, whose text is shared and not copied if
-    /// there is nothing more to it.
+    /// Like `get_or_insert_with` for the filter's pattern, but reuses the filter's allocation where
+    /// possible.
     pub fn get_or_insert_filter_with(
         &mut self,
         filter: &TopicFilter,
         default: impl FnOnce() -> V,
     ) -> &mut V {
-        self.entry(filter.pattern(), || filter.pattern_text(), default)
+        self.entry(filter.pattern(), || filter.owned_pattern(), default)
     }
 
     fn entry(
         &mut self,
         pattern: &str,
-        own: impl FnOnce() -> Arc<str>,
+        to_owned_pattern: impl FnOnce() -> Arc<str>,
         default: impl FnOnce() -> V,
     ) -> &mut V {
         if pattern_is_wildcard(pattern) {
             self.wildcard_generation += 1;
             self.wildcards.entry(pattern, default)
         } else {
-            self.exact.entry(self.hash(pattern), pattern, own, default)
+            self.exact
+                .entry(self.hash(pattern), pattern, to_owned_pattern, default)
         }
     }
 
-    /// Sets the value of `pattern` and returns the one it had.
+    /// Sets the value of `pattern` and returns the previous one.
     ///
     /// # Panics
-    /// If `pattern` is not a valid one.
+    /// If `pattern` is not a valid pattern.
     pub fn insert(&mut self, pattern: &str, value: V) -> Option<V> {
         if let Some(slot) = self.get_mut(pattern) {
             return Some(mem::replace(slot, value));
@@ -140,7 +144,7 @@ impl<V> FilterIndex<V> {
         None
     }
 
-    /// Removes `pattern` with everything that only it needed.
+    /// Removes `pattern` and frees any trie nodes that no other pattern uses.
     pub fn remove(&mut self, pattern: &str) -> Option<V> {
         if !pattern_is_wildcard(pattern) {
             return self.exact.remove(self.hash(pattern), pattern);
@@ -152,13 +156,13 @@ impl<V> FilterIndex<V> {
         value
     }
 
-    /// Calls `found` once for each pattern that matches `topic`. Allocates nothing
-    /// unless a topic matches through dozens of branches at once.
-    pub fn for_each_match(&self, topic: &str, mut found: impl FnMut(&V)) {
+    /// Calls `on_match` once for each pattern that matches `topic`. Does not allocate unless the
+    /// topic follows dozens of trie branches at once.
+    pub fn for_each_match(&self, topic: &str, mut on_match: impl FnMut(&V)) {
         if let Some(value) = self.exact.get(self.hash(topic), topic) {
-            found(value);
+            on_match(value);
         }
-        self.wildcards.for_each_match(topic, found);
+        self.wildcards.for_each_match(topic, on_match);
     }
 
     /// Makes all cached matches stale.
@@ -166,7 +170,7 @@ impl<V> FilterIndex<V> {
         self.wildcard_generation += 1;
     }
 
-    /// Asserts every invariant; takes time in proportion to the size.
+    /// Asserts all internal invariants, in time proportional to the size of the index.
     pub fn validate(&self) {
         self.exact.validate();
         self.wildcards.validate();
@@ -176,9 +180,10 @@ impl<V> FilterIndex<V> {
         self.hashing.text(text)
     }
 
-    /// Moves on with every change that could matter to a topic with this hash.
-    fn stamp(&self, hash: u64) -> u64 {
-        // Neither count ever falls, so the sum is the same only if both are.
+    /// A version that increases with every change that could affect the matches of a topic with
+    /// this hash.
+    fn version(&self, hash: u64) -> u64 {
+        // Neither counter ever decreases, so the sum is unchanged only if both are.
         self.wildcard_generation + self.exact.generation(hash)
     }
 
@@ -187,7 +192,7 @@ impl<V> FilterIndex<V> {
     }
 }
 
-/// Shows no content: its order would be that of the hash tables.
+/// Omits the contents, whose order would depend on the hash seed.
 impl<V> fmt::Debug for FilterIndex<V> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter

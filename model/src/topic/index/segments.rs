@@ -1,4 +1,5 @@
-//! Each level text of the trie once, under a small number.
+//! Interns the topic levels (segments) used in the wildcard trie. Each distinct string is stored
+//! once, reference-counted and identified by a `u32`.
 
 use super::compact_text::CompactText;
 use super::hashing::Hashing;
@@ -13,9 +14,10 @@ pub(super) struct Segments {
 
 struct Segment {
     text: CompactText,
-    /// Part of the text's hash: growing the table then need not touch the texts.
+    /// The low 32 bits of the text's hash, cached so that resizing the table need not read the
+    /// text.
     hash: u32,
-    /// How many edges carry this segment.
+    /// The number of trie edges labelled with this segment.
     references: u32,
 }
 
@@ -34,13 +36,13 @@ impl Segments {
 
     fn find_bytes(&self, text: &[u8]) -> Option<u32> {
         let hash = self.hash(text);
-        let found = self
-            .by_text
-            .find(table_hash(hash), |&id| self.slots.get(id).is(hash, text));
+        let found = self.by_text.find(table_hash(hash), |&id| {
+            self.slots.get(id).has_text(hash, text)
+        });
         found.copied()
     }
 
-    /// Takes one reference, interning the text when it is new.
+    /// Returns the ID of `text` and increments its reference count, interning it if it is new.
     pub(super) fn acquire(&mut self, text: &str) -> u32 {
         if let Some(id) = self.find(text) {
             self.slots.get_mut(id).references += 1;
@@ -59,7 +61,7 @@ impl Segments {
         id
     }
 
-    /// Gives one reference back, and the text with the last.
+    /// Decrements the reference count, and frees the segment when it reaches zero.
     pub(super) fn release(&mut self, id: u32) {
         let segment = self.slots.get_mut(id);
         assert!(segment.references > 0, "segment {id} released too often");
@@ -83,7 +85,7 @@ impl Segments {
         self.slots.len()
     }
 
-    /// Asserts the invariants; `references[id]` is how many edges carry `id`.
+    /// Asserts the invariants. `references[id]` is the number of edges labelled `id`.
     pub(super) fn validate(&self, references: &[u32]) {
         assert_eq!(self.slots.len(), self.by_text.len());
         let mut used = 0;
@@ -95,12 +97,12 @@ impl Segments {
                 assert_eq!(self.find_bytes(segment.text.as_bytes()), Some(id as u32));
             }
         }
-        assert_eq!(used, self.slots.len(), "a segment without an edge");
+        assert_eq!(used, self.slots.len(), "a segment is not used by any edge");
     }
 
-    /// Every id is below this.
-    pub(super) fn bound(&self) -> usize {
-        self.slots.bound()
+    /// An exclusive upper bound on all segment IDs.
+    pub(super) fn id_bound(&self) -> usize {
+        self.slots.handle_bound()
     }
 
     fn hash(&self, text: &[u8]) -> u32 {
@@ -109,7 +111,7 @@ impl Segments {
 }
 
 impl Segment {
-    fn is(&self, hash: u32, text: &[u8]) -> bool {
+    fn has_text(&self, hash: u32, text: &[u8]) -> bool {
         self.hash == hash && self.text.as_bytes() == text
     }
 
@@ -122,7 +124,8 @@ impl Segment {
     }
 }
 
-/// The table takes the bucket from the low bits and a tag from the high ones.
+/// Widens a 32-bit hash. Hashbrown takes the bucket from the low bits and a tag from the high bits,
+/// so both halves must vary.
 fn table_hash(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
 }

@@ -1,12 +1,13 @@
-//! A hash table that grows a part at a time.
+//! A hash table split into shards that resize independently, which bounds the pause caused by
+//! rehashing.
 
 use hashbrown::HashTable;
 
-use super::shrink::shrink;
+use super::shrink::shrink_if_sparse;
 
-/// A power of two. Growing one shard moves little, where growing a single table
-/// of a million entries would hold up everything for tens of milliseconds.
-pub(super) const SHARDS: usize = 64;
+/// Must be a power of two. Resizing one shard is quick, whereas resizing a single table of a
+/// million entries would block for tens of milliseconds.
+pub(super) const SHARD_COUNT: usize = 64;
 
 pub(super) struct ShardedTable<T> {
     shards: Box<[HashTable<T>]>,
@@ -15,28 +16,28 @@ pub(super) struct ShardedTable<T> {
 impl<T> ShardedTable<T> {
     pub(super) fn new() -> Self {
         Self {
-            shards: (0..SHARDS).map(|_| HashTable::new()).collect(),
+            shards: (0..SHARD_COUNT).map(|_| HashTable::new()).collect(),
         }
     }
 
-    pub(super) fn find(&self, hash: u64, is_it: impl FnMut(&T) -> bool) -> Option<&T> {
-        self.shards[shard_of(hash)].find(hash, is_it)
+    pub(super) fn find(&self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<&T> {
+        self.shards[shard_index(hash)].find(hash, eq)
     }
 
-    /// `hash_of` is the function that `hash` came from, here and below.
-    pub(super) fn insert_unique(&mut self, hash: u64, value: T, hash_of: impl Fn(&T) -> u64) {
-        self.shards[shard_of(hash)].insert_unique(hash, value, hash_of);
+    /// `hasher` must be the function that produced `hash`, here and in `remove`.
+    pub(super) fn insert_unique(&mut self, hash: u64, value: T, hasher: impl Fn(&T) -> u64) {
+        self.shards[shard_index(hash)].insert_unique(hash, value, hasher);
     }
 
     pub(super) fn remove(
         &mut self,
         hash: u64,
-        is_it: impl FnMut(&T) -> bool,
-        hash_of: impl Fn(&T) -> u64,
+        eq: impl FnMut(&T) -> bool,
+        hasher: impl Fn(&T) -> u64,
     ) -> Option<T> {
-        let shard = &mut self.shards[shard_of(hash)];
-        let (value, _) = shard.find_entry(hash, is_it).ok()?.remove();
-        shrink(shard, hash_of);
+        let shard = &mut self.shards[shard_index(hash)];
+        let (value, _) = shard.find_entry(hash, eq).ok()?.remove();
+        shrink_if_sparse(shard, hasher);
         Some(value)
     }
 
@@ -49,8 +50,8 @@ impl<T> ShardedTable<T> {
     }
 }
 
-/// Bits that the tables inside the shards hardly use: those take the lowest for
-/// the bucket and the highest seven for the tag.
-pub(super) fn shard_of(hash: u64) -> usize {
-    (hash >> 50) as usize % SHARDS
+/// Selects a shard from bits that the inner tables barely use: they take the lowest bits for the
+/// bucket and the highest seven for the tag.
+pub(super) fn shard_index(hash: u64) -> usize {
+    (hash >> 50) as usize % SHARD_COUNT
 }

@@ -1,16 +1,16 @@
-//! Giving memory back after many removals.
+//! Returns the memory of the filter index's hash tables after many removals.
 
 use hashbrown::HashTable;
 
-/// Below this many places a table is left alone.
-const SMALL: usize = 64;
+/// Non-empty tables up to this capacity are not shrunk.
+const MIN_SHRINK_CAPACITY: usize = 64;
 
-/// Shrinks a table that is mostly empty, to twice what it holds: the next
-/// change of size is then far away in both directions.
-pub(super) fn shrink<T>(table: &mut HashTable<T>, hash: impl Fn(&T) -> u64) {
+/// Shrinks a table that is less than an eighth full to twice its length, so that it will not soon
+/// need to grow or shrink again.
+pub(super) fn shrink_if_sparse<T>(table: &mut HashTable<T>, hasher: impl Fn(&T) -> u64) {
     if table.is_empty() {
         *table = HashTable::new();
-    } else if table.capacity() > SMALL && table.len() < table.capacity() / 8 {
-        table.shrink_to(table.len() * 2, hash);
+    } else if table.capacity() > MIN_SHRINK_CAPACITY && table.len() < table.capacity() / 8 {
+        table.shrink_to(table.len() * 2, hasher);
     }
 }

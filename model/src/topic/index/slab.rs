@@ -1,9 +1,9 @@
-//! Values with 32-bit handles that stay put until they are released.
+//! A slab allocator with 32-bit handles, which stay valid until they are released.
 
-/// A vector whose freed places are used again, last freed first.
+/// A vector whose freed slots are reused, most recently freed first.
 ///
-/// A freed place keeps a vacant value that the owner supplies; that saves the
-/// word an `Option` costs where the type has no spare bit pattern.
+/// A freed slot holds a placeholder supplied by the caller. This saves the extra word that
+/// `Option<T>` needs when `T` has no niche.
 pub(super) struct Slab<T> {
     slots: Vec<T>,
     free: Vec<u32>,
@@ -23,17 +23,17 @@ impl<T> Slab<T> {
             return handle;
         }
         let count = self.slots.len();
-        // `u32::MAX` is left to the owners as "none".
-        assert!(count < u32::MAX as usize, "the index has {count} slots");
+        // Callers use `u32::MAX` as a null handle.
+        assert!(count < u32::MAX as usize, "the slab is full: {count} slots");
         if count == self.slots.capacity() {
-            // Doubling, as a vector does, would waste a third on average.
+            // Grow by a quarter: doubling, as `Vec` does, would waste a third on average.
             self.slots.reserve_exact(count / 4 + 4);
         }
         self.slots.push(value);
         count as u32
     }
 
-    /// Takes the value out and leaves `vacant`.
+    /// Frees the slot and returns its value, leaving `vacant` as the placeholder.
     pub(super) fn release(&mut self, handle: u32, vacant: T) -> T {
         let value = std::mem::replace(&mut self.slots[handle as usize], vacant);
         self.free.push(handle);
@@ -51,13 +51,13 @@ impl<T> Slab<T> {
         &mut self.slots[handle as usize]
     }
 
-    /// How many are in use.
+    /// The number of occupied slots.
     pub(super) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
-    /// How many were in use at the same time at most: handles are below this.
-    pub(super) fn bound(&self) -> usize {
+    /// An exclusive upper bound on all handles: the number of slots, occupied or free.
+    pub(super) fn handle_bound(&self) -> usize {
         self.slots.len()
     }
 }

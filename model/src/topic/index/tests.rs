@@ -1,3 +1,6 @@
+//! Tests of the filter index and its match cache, including property tests against a naive
+//! implementation.
+
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
@@ -18,14 +21,14 @@ fn index_of(patterns: &[&str]) -> FilterIndex<String> {
 }
 
 fn matches<V: Clone + Ord>(index: &FilterIndex<V>, topic: &str) -> Vec<V> {
-    let mut found = Vec::new();
-    index.for_each_match(topic, |value| found.push(value.clone()));
-    found.sort();
-    found
+    let mut values = Vec::new();
+    index.for_each_match(topic, |value| values.push(value.clone()));
+    values.sort();
+    values
 }
 
 #[test]
-fn matches_by_the_rules() {
+fn matching_follows_mqtt_rules() {
     let index = index_of(&[
         "#", "+", "+/+", "+/#", "a", "a/#", "a/+", "a/b", "a/+/c", "/", "/#", "//", "a//#",
         "$SYS/#", "$SYS/+", "$SYS", "é/+", "+/é",
@@ -54,9 +57,9 @@ fn matches_by_the_rules() {
 }
 
 #[test]
-fn any_string_may_be_asked_for() {
+fn lookups_accept_any_string() {
     let mut index = index_of(&["a/+", "a/#", "+", "a/b"]);
-    for odd in [
+    for input in [
         "",
         "+",
         "#",
@@ -67,25 +70,25 @@ fn any_string_may_be_asked_for() {
         "$share/g/a",
         "✓",
     ] {
-        let _ = matches(&index, odd);
+        let _ = matches(&index, input);
     }
-    for odd in ["", "a/#/b", "b+", "$share/g/a", "#/#"] {
-        assert_eq!(index.get(odd), None, "{odd}");
-        assert_eq!(index.get_mut(odd), None, "{odd}");
-        assert_eq!(index.remove(odd), None, "{odd}");
+    for input in ["", "a/#/b", "b+", "$share/g/a", "#/#"] {
+        assert_eq!(index.get(input), None, "{input}");
+        assert_eq!(index.get_mut(input), None, "{input}");
+        assert_eq!(index.remove(input), None, "{input}");
     }
     index.validate();
 }
 
 #[test]
 #[should_panic(expected = "is not a filter pattern")]
-fn an_invalid_pattern_is_a_bug() {
+fn inserting_invalid_pattern_panics() {
     FilterIndex::new(0).insert("a/#/b", ());
 }
 
 #[test]
 #[should_panic(expected = "is not a filter pattern")]
-fn a_whole_shared_filter_is_a_bug() {
+fn inserting_shared_filter_panics() {
     FilterIndex::new(0).insert("$share/g/a", ());
 }
 
@@ -106,15 +109,15 @@ fn values_are_replaced_changed_and_removed() {
     }
 }
 
-/// A filter that is only on the way to another is not there, and a filter on the
-/// way survives the removal of what is below it.
+/// An interior trie node does not count as a pattern, and a pattern survives the removal of longer
+/// patterns below it.
 #[test]
-fn removal_prunes_only_what_nothing_needs() {
+fn removal_prunes_only_unused_nodes() {
     let mut index = index_of(&["a/+", "a/+/b/c/#", "a/+/x", "x/+"]);
     for absent in ["a/+/b/+", "a/+/b", "a/+/b/c/+", "a/+/#", "a/#"] {
         assert_eq!(index.remove(absent), None, "{absent}");
     }
-    // root, a, a/+, a/+/b, a/+/b/c, a/+/x, x, x/+
+    // Counts are [nodes, edges, segments, values]. Nodes: a, a/+, a/+/b, a/+/b/c, a/+/x, x, x/+.
     assert_eq!(index.wildcards.counts(), [7, 5, 4, 4]);
     assert!(index.remove("a/+/b/c/#").is_some());
     index.validate();
@@ -130,24 +133,25 @@ fn removal_prunes_only_what_nothing_needs() {
 }
 
 #[test]
-fn depth_and_breadth_have_no_limit_but_the_packet() {
+fn handles_maximum_depth_and_wide_branching() {
     let deep_plus = "+/".repeat(32_767) + "+";
-    let deep_rest = "a/".repeat(32_767) + "#";
-    let mut index = index_of(&[&deep_plus, &deep_rest, "#"]);
+    let deep_hash = "a/".repeat(32_767) + "#";
+    let mut index = index_of(&[&deep_plus, &deep_hash, "#"]);
     let topic = "a/".repeat(32_767) + "a";
-    assert_eq!(matches(&index, &topic), ["#", &deep_plus, &deep_rest]);
+    assert_eq!(matches(&index, &topic), ["#", &deep_plus, &deep_hash]);
     assert!(index.remove(&deep_plus).is_some());
-    assert!(index.remove(&deep_rest).is_some());
+    assert!(index.remove(&deep_hash).is_some());
     assert!(index.remove("#").is_some());
     assert_eq!(index.wildcards.counts(), [0, 0, 0, 0]);
 
-    // Every combination of literal and `+`: the frontier outgrows its inline part.
+    // Every combination of literal and `+` levels, so that the frontier outgrows its inline
+    // capacity.
     let mut index = FilterIndex::new(3);
     for bits in 0..256 {
         let levels = (0..8).map(|bit| if bits >> bit & 1 == 0 { "x" } else { "+" });
         index.insert(&levels.collect::<Vec<_>>().join("/"), bits);
     }
-    // Also on the way, where a node that is visited twice would show.
+    // Add `#` patterns at interior nodes, which would reveal a node being visited twice.
     for bits in 0..32 {
         let levels = (0..5).map(|bit| if bits >> bit & 1 == 0 { "x/" } else { "+/" });
         index.insert(&(levels.collect::<String>() + "#"), 256 + bits);
@@ -158,7 +162,7 @@ fn depth_and_breadth_have_no_limit_but_the_packet() {
 }
 
 #[test]
-fn many_filters_come_and_go() {
+fn index_grows_and_shrinks_with_many_filters() {
     let mut index = FilterIndex::new(9);
     let pattern = |number: usize| match number % 3 {
         0 => format!("site/{}/device/{number}", number % 50),
@@ -172,7 +176,7 @@ fn many_filters_come_and_go() {
         index.validate();
         assert_eq!(index.len(), 6_000);
         assert_eq!(matches(&index, "site/11/device/11/x"), [11]);
-        // All but a few: what shrinks must stay as right as what grows.
+        // Remove all but a few, so that the tables are validated after shrinking.
         for number in (0..6_000).filter(|number| number % 100 != 0) {
             assert_eq!(index.remove(&pattern(number)), Some(number));
         }
@@ -186,60 +190,63 @@ fn many_filters_come_and_go() {
 }
 
 #[test]
-fn the_cache_computes_again_only_after_a_change_that_matters() {
+fn cache_recomputes_only_after_relevant_change() {
     let mut index = index_of(&["a/b", "a/+"]);
     let mut cache = MatchCache::new(16);
-    let mut computed = 0;
-    let mut ask = |index: &FilterIndex<String>, topic: &str| {
+    let mut misses = 0;
+    let mut lookup = |index: &FilterIndex<String>, topic: &str| {
         let results = cache.get_or_compute(index, topic, |results| {
-            computed += 1;
+            misses += 1;
             index.for_each_match(topic, |value| results.push(value.clone()));
             results.sort();
         });
-        (results.to_vec(), computed)
+        (results.to_vec(), misses)
     };
     let both = vec!["a/+".to_owned(), "a/b".to_owned()];
-    assert_eq!(ask(&index, "a/b"), (both.clone(), 1));
-    assert_eq!(ask(&index, "a/b"), (both.clone(), 1));
-    // Looking, or removing what is not there, changes nothing.
+    assert_eq!(lookup(&index, "a/b"), (both.clone(), 1));
+    assert_eq!(lookup(&index, "a/b"), (both.clone(), 1));
+    // Failed removals and lookups do not invalidate the cache.
     assert_eq!(index.remove("a/#"), None);
     assert_eq!(index.get_mut("b"), None);
-    assert_eq!(ask(&index, "a/b"), (both, 1));
+    assert_eq!(lookup(&index, "a/b"), (both, 1));
     index.insert("#", "#".to_owned());
-    assert_eq!(ask(&index, "a/b").1, 2);
+    assert_eq!(lookup(&index, "a/b").1, 2);
     index.get_mut("a/b").unwrap().push('!');
-    assert_eq!(ask(&index, "a/b").0, ["#", "a/+", "a/b!"]);
+    assert_eq!(lookup(&index, "a/b").0, ["#", "a/+", "a/b!"]);
     index.remove("a/b");
-    assert_eq!(ask(&index, "a/b").0, ["#", "a/+"]);
-    // Another index with the same number of changes is still another index.
-    let one = index_of(&["a/+"]);
-    let other = index_of(&["+/b"]);
-    assert_eq!(ask(&one, "a/b").0, ["a/+"]);
-    assert_eq!(ask(&other, "a/b").0, ["+/b"]);
-    assert_eq!(ask(&one, "a/b").0, ["a/+"]);
+    assert_eq!(lookup(&index, "a/b").0, ["#", "a/+"]);
+    // A different index invalidates the cache even if its change count is the same.
+    let first = index_of(&["a/+"]);
+    let second = index_of(&["+/b"]);
+    assert_eq!(lookup(&first, "a/b").0, ["a/+"]);
+    assert_eq!(lookup(&second, "a/b").0, ["+/b"]);
+    assert_eq!(lookup(&first, "a/b").0, ["a/+"]);
 }
 
 #[test]
-fn a_change_of_one_exact_filter_leaves_most_of_the_cache() {
+fn changing_one_exact_filter_keeps_most_cache_entries() {
     let mut index = FilterIndex::new(5);
     let mut cache = MatchCache::<u32>::new(1 << 16);
     let topics: Vec<String> = (0..1_000).map(|number| format!("t/{number}")).collect();
-    let computed = |index: &FilterIndex<u32>, cache: &mut MatchCache<u32>| {
-        let mut computed = 0;
+    let count_misses = |index: &FilterIndex<u32>, cache: &mut MatchCache<u32>| {
+        let mut misses = 0;
         for topic in &topics {
-            cache.get_or_compute(index, topic, |_| computed += 1);
+            cache.get_or_compute(index, topic, |_| misses += 1);
         }
-        computed
+        misses
     };
-    assert_eq!(computed(&index, &mut cache), 1_000);
-    let unlucky = computed(&index, &mut cache);
-    assert!(unlucky < 50, "{unlucky} of 1000 topics share a place");
+    assert_eq!(count_misses(&index, &mut cache), 1_000);
+    let collisions = count_misses(&index, &mut cache);
+    assert!(
+        collisions < 50,
+        "{collisions} of 1000 topics share a cache slot"
+    );
     index.insert("t/1", 1);
-    assert!(computed(&index, &mut cache) < unlucky + 100);
+    assert!(count_misses(&index, &mut cache) < collisions + 100);
 }
 
 #[test]
-fn the_cache_keeps_neither_long_topics_nor_long_results() {
+fn cache_handles_oversized_topics_and_results() {
     let mut index = FilterIndex::new(5);
     for number in 0..8 {
         for other in 0..16 {
@@ -257,8 +264,7 @@ fn the_cache_keeps_neither_long_topics_nor_long_results() {
     assert_eq!(cache.matches(&index, "").len(), 1);
 }
 
-/// Few different levels, so that filters overlap; some of several bytes, some
-/// empty, some with `$`.
+/// A small set of levels, so that filters overlap. Includes multi-byte, empty and `$` levels.
 fn level() -> impl Strategy<Value = &'static str> {
     prop::sample::select(vec!["", "a", "b", "é", "✓x", "$", "$SYS", "aa"])
 }
@@ -272,10 +278,11 @@ fn topic() -> impl Strategy<Value = String> {
 fn filter() -> impl Strategy<Value = TopicFilter> {
     let levels = prop::collection::vec(prop_oneof![3 => level(), 2 => Just("+")], 0..5);
     let shared = prop_oneof![4 => Just(""), 1 => Just("$share/g/")];
-    let filters = (shared, levels, any::<bool>()).prop_map(|(shared, mut levels, rest)| {
-        levels.extend(rest.then_some("#"));
-        format!("{shared}{}", levels.join("/"))
-    });
+    let filters =
+        (shared, levels, any::<bool>()).prop_map(|(shared, mut levels, ends_with_hash)| {
+            levels.extend(ends_with_hash.then_some("#"));
+            format!("{shared}{}", levels.join("/"))
+        });
     filters.prop_filter_map("a topic filter", |text| TopicFilter::new(text).ok())
 }
 
@@ -294,29 +301,34 @@ fn operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// The naive index: every filter is asked.
+/// The naive reference index, which matches a topic against every filter.
 type Model = BTreeMap<String, (TopicFilter, usize)>;
 
-fn run(operation: Operation, step: usize, model: &mut Model, index: &mut FilterIndex<usize>) {
-    let existing = |which: prop::sample::Index| {
+fn apply_operation(
+    operation: Operation,
+    step: usize,
+    model: &mut Model,
+    index: &mut FilterIndex<usize>,
+) {
+    let existing = |choice: prop::sample::Index| {
         let keys: Vec<&String> = model.keys().collect();
-        (!keys.is_empty()).then(|| keys[which.index(keys.len())].clone())
+        (!keys.is_empty()).then(|| keys[choice.index(keys.len())].clone())
     };
     match operation {
         Operation::Insert(filter) => {
             let pattern = filter.pattern().to_owned();
-            let before = index.insert(&pattern, step);
+            let previous = index.insert(&pattern, step);
             let expected = model.insert(pattern, (filter, step));
-            assert_eq!(before, expected.map(|(_, value)| value));
+            assert_eq!(previous, expected.map(|(_, value)| value));
         }
-        Operation::Change(which) => {
-            if let Some(pattern) = existing(which) {
+        Operation::Change(choice) => {
+            if let Some(pattern) = existing(choice) {
                 *index.get_mut(&pattern).unwrap() = step;
                 model.get_mut(&pattern).unwrap().1 = step;
             }
         }
-        Operation::Remove(which) => {
-            if let Some(pattern) = existing(which) {
+        Operation::Remove(choice) => {
+            if let Some(pattern) = existing(choice) {
                 let expected = model.remove(&pattern).map(|(_, value)| value);
                 assert_eq!(index.remove(&pattern), expected);
             }
@@ -328,20 +340,20 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn equals_the_naive_index(
+    fn agrees_with_naive_index(
         hashing in prop_oneof![
             any::<u64>().prop_map(Hashing::new),
-            any::<u64>().prop_map(Hashing::weak),
+            any::<u64>().prop_map(Hashing::colliding),
         ],
         operations in prop::collection::vec(operation(), 0..60),
         topics in prop::collection::vec(topic(), 1..12),
     ) {
         let mut model = Model::new();
         let mut index = FilterIndex::with_hashing(hashing);
-        // So small that topics fight for its places.
+        // Small enough that topics evict each other.
         let mut cache = MatchCache::new(4);
         for (step, operation) in operations.into_iter().enumerate() {
-            run(operation, step, &mut model, &mut index);
+            apply_operation(operation, step, &mut model, &mut index);
             index.validate();
             prop_assert_eq!(index.len(), model.len());
             for topic in &topics {
@@ -369,9 +381,9 @@ proptest! {
         prop_assert_eq!(index.wildcards.counts(), [0, 0, 0, 0]);
     }
 
-    /// What a caller sees, order included, is the same under every seed.
+    /// Match results, including their order, are the same for every seed.
     #[test]
-    fn the_seed_does_not_show(
+    fn results_are_independent_of_hash_seed(
         seeds: [u64; 2],
         filters in prop::collection::vec(filter(), 0..40),
         topics in prop::collection::vec(topic(), 1..12),
@@ -383,12 +395,12 @@ proptest! {
             }
         }
         for topic in &topics {
-            let [one, two] = indexes.each_ref().map(|index| {
-                let mut found = Vec::new();
-                index.for_each_match(topic, |value| found.push(*value));
-                found
+            let [first, second] = indexes.each_ref().map(|index| {
+                let mut values = Vec::new();
+                index.for_each_match(topic, |value| values.push(*value));
+                values
             });
-            prop_assert_eq!(one, two);
+            prop_assert_eq!(first, second);
         }
     }
 }

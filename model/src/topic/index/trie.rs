@@ -1,15 +1,15 @@
-//! Filters with wildcards: a trie over the levels.
+//! The part of the filter index that holds filters with wildcards: a trie over topic levels.
 //!
 //! ```text
 //! a/+/c, a/#       root --a--> 1 --+--> 2 --c--> 3 (value: a/+/c)
-//!                              1 (rest: a/#)
+//!                              1 (multi_level_value: a/#)
 //! ```
 //!
-//! The edges with a text are in one table for the whole trie, keyed by (parent,
-//! segment): a small table in each node would cost several times as much. The
-//! edge `+` and what `#` holds are in the node, since every visit asks for them.
+//! All literal edges are in one hash table keyed by (parent, segment), where a segment is an
+//! interned level string; a small table per node would cost several times as much. The `+` child
+//! and the `#` value are stored in the node, since every visit reads them.
 //!
-//! Nothing here recurses: a filter can have 32,768 levels.
+//! No operation recurses, because a filter can have 32,768 levels.
 
 use std::mem;
 
@@ -27,20 +27,20 @@ pub(super) struct WildcardTrie<V> {
     nodes: Slab<Node>,
     edges: ShardedTable<Edge>,
     segments: Segments,
-    /// `None` only in the places that are free.
+    /// `None` only in free slots.
     values: Slab<Option<V>>,
 }
 
 #[derive(Clone, Copy)]
 struct Node {
-    /// The child for `+`.
-    plus: u32,
-    /// How many edges with a text leave this node: zero saves looking for one.
-    literals: u32,
-    /// The value of the filter that ends here.
+    /// The child for `+`, or `NONE`.
+    plus_child: u32,
+    /// The number of literal edges that leave this node. If it is zero, the edge lookup is skipped.
+    literal_edges: u32,
+    /// Handle of the value of the filter that ends at this node, or `NONE`.
     value: u32,
-    /// The value of the filter that ends here with `#`.
-    rest: u32,
+    /// Handle of the value of the filter that ends with `#` after this node, or `NONE`.
+    multi_level_value: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -57,23 +57,26 @@ enum Step {
     Literal(u32),
 }
 
-/// Where the value of a filter belongs.
+/// The node, and the field in it, that holds a filter's value handle.
 #[derive(Clone, Copy)]
-enum Place {
-    Here(u32),
-    Rest(u32),
+enum ValueSlot {
+    Exact(u32),
+    MultiLevel(u32),
 }
 
 impl Node {
     const EMPTY: Self = Self {
-        plus: NONE,
-        literals: 0,
+        plus_child: NONE,
+        literal_edges: 0,
         value: NONE,
-        rest: NONE,
+        multi_level_value: NONE,
     };
 
     const fn is_empty(&self) -> bool {
-        self.plus == NONE && self.literals == 0 && self.value == NONE && self.rest == NONE
+        self.plus_child == NONE
+            && self.literal_edges == 0
+            && self.value == NONE
+            && self.multi_level_value == NONE
     }
 }
 
@@ -96,74 +99,74 @@ impl<V> WildcardTrie<V> {
     }
 
     pub(super) fn get(&self, pattern: &str) -> Option<&V> {
-        let place = self.find(pattern, |_, _| {})?;
-        self.value(self.handle(place))
+        let slot = self.find(pattern, |_, _| {})?;
+        self.value(self.handle(slot))
     }
 
     pub(super) fn get_mut(&mut self, pattern: &str) -> Option<&mut V> {
-        let place = self.find(pattern, |_, _| {})?;
-        match self.handle(place) {
+        let slot = self.find(pattern, |_, _| {})?;
+        match self.handle(slot) {
             NONE => None,
             handle => self.values.get_mut(handle).as_mut(),
         }
     }
 
-    /// The value of `pattern`, made by `default` when there is none.
+    /// Returns the value of `pattern`, first inserting `default()` if it is absent.
     pub(super) fn entry(&mut self, pattern: &str, default: impl FnOnce() -> V) -> &mut V {
-        let place = self.grow(pattern);
-        let mut handle = self.handle(place);
+        let slot = self.find_or_create(pattern);
+        let mut handle = self.handle(slot);
         if handle == NONE {
             handle = self.values.insert(None);
-            *self.handle_mut(place) = handle;
+            *self.handle_mut(slot) = handle;
         }
         self.values.get_mut(handle).get_or_insert_with(default)
     }
 
     pub(super) fn remove(&mut self, pattern: &str) -> Option<V> {
         let mut path = Vec::new();
-        let place = self.find(pattern, |parent, step| path.push((parent, step)))?;
-        let handle = mem::replace(self.handle_mut(place), NONE);
+        let slot = self.find(pattern, |parent, step| path.push((parent, step)))?;
+        let handle = mem::replace(self.handle_mut(slot), NONE);
         if handle == NONE {
             return None;
         }
         let value = self.values.release(handle, None);
-        let (Place::Here(node) | Place::Rest(node)) = place;
+        let (ValueSlot::Exact(node) | ValueSlot::MultiLevel(node)) = slot;
         self.prune(node, path);
         value
     }
 
-    /// Calls `found` for each value whose filter matches, in an order that
-    /// depends only on the filters.
-    pub(super) fn for_each_match(&self, topic: &str, mut found: impl FnMut(&V)) {
-        let mut reached = Frontier::new();
+    /// Calls `on_match` for each value whose filter matches `topic`. The order depends only on the
+    /// filters, not on the hash seed.
+    pub(super) fn for_each_match(&self, topic: &str, mut on_match: impl FnMut(&V)) {
+        let mut current = Frontier::new();
         let mut next = Frontier::new();
-        self.first_level(topic, &mut next, &mut found);
+        self.match_first_level(topic, &mut next, &mut on_match);
         for level in topic.split('/').skip(1) {
             if next.is_empty() {
                 return;
             }
-            mem::swap(&mut reached, &mut next);
+            mem::swap(&mut current, &mut next);
             next.clear();
-            self.next_level(&reached, level, &mut next, &mut found);
+            self.match_next_level(&current, level, &mut next, &mut on_match);
         }
         for node in next.iter() {
             let node = self.nodes.get(node);
-            self.report(node.value, &mut found);
+            self.visit_value(node.value, &mut on_match);
             // `a/#` matches `a`.
-            self.report(node.rest, &mut found);
+            self.visit_value(node.multi_level_value, &mut on_match);
         }
     }
 
-    /// Topics that begin with `$` are hidden from a leading wildcard.
-    fn first_level(&self, topic: &str, next: &mut Frontier, found: &mut impl FnMut(&V)) {
+    /// Matches the first level, where wildcards do not match a topic that starts with `$`.
+    fn match_first_level(&self, topic: &str, next: &mut Frontier, on_match: &mut impl FnMut(&V)) {
         let root = self.nodes.get(ROOT);
         if !topic.starts_with('$') {
-            self.report(root.rest, found);
-            if root.plus != NONE {
-                next.push(root.plus);
+            self.visit_value(root.multi_level_value, on_match);
+            if root.plus_child != NONE {
+                next.push(root.plus_child);
             }
         }
-        if root.literals > 0 {
+        if root.literal_edges > 0 {
             let level = topic.split('/').next().unwrap_or_default();
             let segment = self.segments.find(level);
             if let Some(child) = segment.and_then(|segment| self.child(ROOT, segment)) {
@@ -172,22 +175,22 @@ impl<V> WildcardTrie<V> {
         }
     }
 
-    fn next_level(
+    fn match_next_level(
         &self,
-        reached: &Frontier,
+        current: &Frontier,
         level: &str,
         next: &mut Frontier,
-        found: &mut impl FnMut(&V),
+        on_match: &mut impl FnMut(&V),
     ) {
-        // Looked up at most once a level, and only if some node asks.
+        // Looked up lazily, at most once per level.
         let mut segment = None;
-        for handle in reached.iter() {
+        for handle in current.iter() {
             let node = self.nodes.get(handle);
-            self.report(node.rest, found);
-            if node.plus != NONE {
-                next.push(node.plus);
+            self.visit_value(node.multi_level_value, on_match);
+            if node.plus_child != NONE {
+                next.push(node.plus_child);
             }
-            if node.literals > 0 {
+            if node.literal_edges > 0 {
                 let segment = *segment.get_or_insert_with(|| self.segments.find(level));
                 if let Some(child) = segment.and_then(|segment| self.child(handle, segment)) {
                     next.push(child);
@@ -196,9 +199,9 @@ impl<V> WildcardTrie<V> {
         }
     }
 
-    fn report(&self, handle: u32, found: &mut impl FnMut(&V)) {
+    fn visit_value(&self, handle: u32, on_match: &mut impl FnMut(&V)) {
         if let Some(value) = self.value(handle) {
-            found(value);
+            on_match(value);
         }
     }
 
@@ -209,17 +212,17 @@ impl<V> WildcardTrie<V> {
         }
     }
 
-    fn handle(&self, place: Place) -> u32 {
-        match place {
-            Place::Here(node) => self.nodes.get(node).value,
-            Place::Rest(node) => self.nodes.get(node).rest,
+    fn handle(&self, slot: ValueSlot) -> u32 {
+        match slot {
+            ValueSlot::Exact(node) => self.nodes.get(node).value,
+            ValueSlot::MultiLevel(node) => self.nodes.get(node).multi_level_value,
         }
     }
 
-    fn handle_mut(&mut self, place: Place) -> &mut u32 {
-        match place {
-            Place::Here(node) => &mut self.nodes.get_mut(node).value,
-            Place::Rest(node) => &mut self.nodes.get_mut(node).rest,
+    fn handle_mut(&mut self, slot: ValueSlot) -> &mut u32 {
+        match slot {
+            ValueSlot::Exact(node) => &mut self.nodes.get_mut(node).value,
+            ValueSlot::MultiLevel(node) => &mut self.nodes.get_mut(node).multi_level_value,
         }
     }
 
@@ -231,16 +234,22 @@ impl<V> WildcardTrie<V> {
         edge.map(|edge| edge.child)
     }
 
-    /// Where the value of `pattern` is, if the nodes up to there exist. `passed`
-    /// sees each parent and the step taken from it.
-    fn find(&self, pattern: &str, mut passed: impl FnMut(u32, Step)) -> Option<Place> {
+    /// Returns the value slot of `pattern` if its nodes exist. Calls `on_step` with each parent and
+    /// the step taken from it.
+    fn find(&self, pattern: &str, mut on_step: impl FnMut(u32, Step)) -> Option<ValueSlot> {
         let mut node = ROOT;
         let mut levels = pattern.split('/');
         while let Some(level) = levels.next() {
             let (step, child) = match level {
-                // Followed by more it is no pattern, and so not here.
-                "#" => return levels.next().is_none().then_some(Place::Rest(node)),
-                "+" => (Step::Plus, self.nodes.get(node).plus),
+                // A `#` that is not the last level is invalid, so such a pattern cannot be in the
+                // trie.
+                "#" => {
+                    return levels
+                        .next()
+                        .is_none()
+                        .then_some(ValueSlot::MultiLevel(node));
+                }
+                "+" => (Step::Plus, self.nodes.get(node).plus_child),
                 text => {
                     let segment = self.segments.find(text)?;
                     (Step::Literal(segment), self.child(node, segment)?)
@@ -249,22 +258,22 @@ impl<V> WildcardTrie<V> {
             if child == NONE {
                 return None;
             }
-            passed(node, step);
+            on_step(node, step);
             node = child;
         }
-        Some(Place::Here(node))
+        Some(ValueSlot::Exact(node))
     }
 
-    /// As `find`, but makes the nodes that are missing.
-    fn grow(&mut self, pattern: &str) -> Place {
+    /// Like `find`, but creates any missing nodes.
+    fn find_or_create(&mut self, pattern: &str) -> ValueSlot {
         let mut node = ROOT;
         for level in pattern.split('/') {
             node = match level {
-                "#" => return Place::Rest(node),
-                "+" => match self.nodes.get(node).plus {
+                "#" => return ValueSlot::MultiLevel(node),
+                "+" => match self.nodes.get(node).plus_child {
                     NONE => {
                         let child = self.nodes.insert(Node::EMPTY);
-                        self.nodes.get_mut(node).plus = child;
+                        self.nodes.get_mut(node).plus_child = child;
                         child
                     }
                     child => child,
@@ -276,13 +285,13 @@ impl<V> WildcardTrie<V> {
                 }
             };
         }
-        Place::Here(node)
+        ValueSlot::Exact(node)
     }
 
     fn add_child(&mut self, parent: u32, text: &str) -> u32 {
         let segment = self.segments.acquire(text);
         let child = self.nodes.insert(Node::EMPTY);
-        self.nodes.get_mut(parent).literals += 1;
+        self.nodes.get_mut(parent).literal_edges += 1;
         let hashing = &self.hashing;
         self.edges.insert_unique(
             hashing.edge(parent, segment),
@@ -296,8 +305,8 @@ impl<V> WildcardTrie<V> {
         child
     }
 
-    /// Removes `node` and its ancestors as far as nothing needs them any more;
-    /// `path` leads from the root to `node`.
+    /// Removes `node` and its ancestors for as long as they are empty. `path` leads from the root
+    /// to `node`.
     fn prune(&mut self, mut node: u32, path: Vec<(u32, Step)>) {
         for (parent, step) in path.into_iter().rev() {
             if !self.nodes.get(node).is_empty() {
@@ -305,7 +314,7 @@ impl<V> WildcardTrie<V> {
             }
             self.nodes.release(node, Node::EMPTY);
             match step {
-                Step::Plus => self.nodes.get_mut(parent).plus = NONE,
+                Step::Plus => self.nodes.get_mut(parent).plus_child = NONE,
                 Step::Literal(segment) => self.remove_edge(parent, segment),
             }
             node = parent;
@@ -327,60 +336,67 @@ impl<V> WildcardTrie<V> {
             removed.is_some(),
             "node {parent} has no edge for segment {segment}"
         );
-        self.nodes.get_mut(parent).literals -= 1;
+        self.nodes.get_mut(parent).literal_edges -= 1;
         self.segments.release(segment);
     }
 
     pub(super) fn validate(&self) {
-        let mut literals = vec![0; self.nodes.bound()];
-        let mut references = vec![0; self.segments.bound()];
+        let mut literal_edges = vec![0; self.nodes.handle_bound()];
+        let mut references = vec![0; self.segments.id_bound()];
         let mut links = Vec::new();
         for edge in self.edges.iter() {
-            literals[edge.parent as usize] += 1;
+            literal_edges[edge.parent as usize] += 1;
             references[edge.segment as usize] += 1;
             links.push((edge.parent, edge.child));
             assert_eq!(self.child(edge.parent, edge.segment), Some(edge.child));
         }
         self.segments.validate(&references);
 
-        let mut holders = vec![0; self.values.bound()];
-        for handle in 0..self.nodes.bound() as u32 {
+        let mut value_references = vec![0; self.values.handle_bound()];
+        for handle in 0..self.nodes.handle_bound() as u32 {
             let node = self.nodes.get(handle);
-            assert_eq!(node.literals, literals[handle as usize], "node {handle}");
-            if node.plus != NONE {
-                links.push((handle, node.plus));
+            assert_eq!(
+                node.literal_edges, literal_edges[handle as usize],
+                "node {handle}"
+            );
+            if node.plus_child != NONE {
+                links.push((handle, node.plus_child));
             }
-            for value in [node.value, node.rest].into_iter().filter(|&v| v != NONE) {
-                holders[value as usize] += 1;
+            for value in [node.value, node.multi_level_value]
+                .into_iter()
+                .filter(|&v| v != NONE)
+            {
+                value_references[value as usize] += 1;
                 assert!(self.values.get(value).is_some(), "node {handle}");
             }
         }
         assert!(
-            holders.iter().all(|&count| count <= 1),
-            "a value held twice"
+            value_references.iter().all(|&count| count <= 1),
+            "a value is referenced twice"
         );
-        assert_eq!(holders.iter().sum::<usize>(), self.values.len());
+        assert_eq!(value_references.iter().sum::<usize>(), self.values.len());
         self.validate_shape(links);
     }
 
-    /// Asserts that all nodes in use hang below the root, once each, and that
-    /// none is there for nothing. `links` are all pairs of parent and child.
+    /// Asserts that every allocated node is reachable from the root exactly once and that only the
+    /// root may be empty. `links` holds all (parent, child) pairs.
     fn validate_shape(&self, mut links: Vec<(u32, u32)>) {
         links.sort_unstable();
         let mut pending = vec![ROOT];
-        let mut reached = 0;
+        let mut visited = 0;
         while let Some(parent) = pending.pop() {
-            reached += 1;
+            visited += 1;
             let empty = self.nodes.get(parent).is_empty();
             assert!(parent == ROOT || !empty, "node {parent} was not pruned");
             let first = links.partition_point(|&(other, _)| other < parent);
             let children = links[first..].iter().take_while(|link| link.0 == parent);
             pending.extend(children.map(|&(_, child)| child));
-            assert!(reached <= self.nodes.len(), "a node has two parents");
+            assert!(visited <= self.nodes.len(), "a node has two parents");
         }
-        assert_eq!(reached, self.nodes.len(), "a node cannot be reached");
+        assert_eq!(visited, self.nodes.len(), "a node is unreachable");
     }
 
+    /// Returns the numbers of nodes (excluding the root), literal edges, segments and values.
     #[cfg(test)]
     pub(super) fn counts(&self) -> [usize; 4] {
         [

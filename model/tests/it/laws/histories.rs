@@ -1,4 +1,5 @@
-//! Random histories: a formed cluster of three nodes that do anything.
+//! Proptest strategies that generate random command histories for a cluster of three founding
+//! cores.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,46 +28,46 @@ use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
-/// Requests, each applied as one entry after the cluster was formed.
+/// A sequence of requests, each applied as one Raft entry after the cluster has been formed.
 #[derive(Clone, Debug)]
 pub(crate) struct History {
     pub(crate) requests: Vec<Request>,
-    /// Membership entries, each before the request of that index.
+    /// Raft voter changes, each applied before the entry with that index.
     pub(crate) voters: BTreeMap<usize, BTreeSet<NodeId>>,
 }
 
 impl History {
-    /// Applies all; `step` sees the state after every entry.
+    /// Applies the history, calling `check` with the state and the changes after each entry.
     pub(crate) fn run(
         &self,
         state: &mut ClusterState,
-        mut step: impl FnMut(&ClusterState, &[Change]) -> Result<(), TestCaseError>,
+        mut check: impl FnMut(&ClusterState, &[Change]) -> Result<(), TestCaseError>,
     ) -> Result<(), TestCaseError> {
         for (index, batch) in self.batches(state).enumerate() {
-            self.note_voters(index, state);
+            self.apply_voter_change(index, state);
             let revision = state.revision().next();
             let applied = state.apply(revision, &batch, &wire::encode_batch(&batch));
-            step(state, &applied.changes)?;
+            check(state, &applied.changes)?;
         }
         Ok(())
     }
 
-    /// What each entry was answered, in words that compare.
-    pub(crate) fn answers(&self, state: &mut ClusterState) -> Vec<String> {
+    /// Applies the history and returns each entry's result as `Debug` text, for comparison.
+    pub(crate) fn results(&self, state: &mut ClusterState) -> Vec<String> {
         let batches = self.batches(state).enumerate();
         batches
             .map(|(index, batch)| {
-                self.note_voters(index, state);
+                self.apply_voter_change(index, state);
                 let revision = state.revision().next();
                 format!("{:?}", state.apply(revision, &batch, b"entry"))
             })
             .collect()
     }
 
-    fn note_voters(&self, index: usize, state: &mut ClusterState) {
+    fn apply_voter_change(&self, index: usize, state: &mut ClusterState) {
         if let Some(voters) = self.voters.get(&index) {
             let revision = state.revision().next();
-            state.note_voters(revision, voters.clone());
+            state.apply_voters(revision, voters.clone());
         }
     }
 
@@ -77,7 +78,7 @@ impl History {
 
     fn batches(&self, state: &ClusterState) -> impl Iterator<Item = Batch> + use<> {
         let start = state.revision().get();
-        let form = (start == 0).then(forming);
+        let form = (start == 0).then(form_request);
         let requests = form.into_iter().chain(self.requests.clone());
         requests.enumerate().map(move |(index, request)| Batch {
             time: Timestamp::new(1_000 * (start + index as u64)),
@@ -95,44 +96,46 @@ pub(crate) fn history() -> impl Strategy<Value = History> {
         .prop_map(|(requests, voters)| History { requests, voters })
 }
 
-/// What happens to routes and settings that have nothing to do with each other,
-/// in two orders: additions, overwritings and removals, each row's own in order.
+/// Generates the same inserts, overwrites and removals of independent routes and settings in two
+/// orders. The commands for any one row keep their relative order.
 pub(crate) fn rows_in_two_orders() -> impl Strategy<Value = (History, History)> {
-    let routes = prop::collection::btree_map(filter(), fate(), 1..12);
-    let settings = prop::collection::btree_map("[a-z]{1,3}", fate(), 0..12);
+    let routes = prop::collection::btree_map(filter(), row_ops(), 1..12);
+    let settings = prop::collection::btree_map("[a-z]{1,3}", row_ops(), 0..12);
     let rows = (routes, settings).prop_map(|(routes, settings)| {
         let routes = routes
             .into_iter()
-            .map(|(filter, fate)| of_route(&filter, &fate));
+            .map(|(filter, ops)| route_commands(&filter, &ops));
         let settings = settings
             .into_iter()
-            .map(|(key, fate)| of_setting(&key, &fate));
+            .map(|(key, ops)| setting_commands(&key, &ops));
         routes.chain(settings).collect::<Vec<_>>()
     });
     rows.prop_flat_map(|rows| {
-        let forth = one_by_one(&rows);
+        let ordered = history_from_rows(&rows);
         (
-            Just(forth),
-            Just(rows).prop_shuffle().prop_map(|rows| one_by_one(&rows)),
+            Just(ordered),
+            Just(rows)
+                .prop_shuffle()
+                .prop_map(|rows| history_from_rows(&rows)),
         )
     })
 }
 
-/// A row is set (`true`) or removed, again and again.
-fn fate() -> impl Strategy<Value = Vec<bool>> {
+/// The successive operations on one row: set (`true`) or remove (`false`).
+fn row_ops() -> impl Strategy<Value = Vec<bool>> {
     prop::collection::vec(prop::bool::weighted(0.7), 1..4)
 }
 
-fn of_route(filter: &TopicFilter, fate: &[bool]) -> Vec<Command> {
+fn route_commands(filter: &TopicFilter, ops: &[bool]) -> Vec<Command> {
     let filter = || filter.clone();
     let command = |is_set: &bool| match is_set {
         true => Command::AddRoute { filter: filter() },
         false => Command::RemoveRoute { filter: filter() },
     };
-    fate.iter().map(command).collect()
+    ops.iter().map(command).collect()
 }
 
-fn of_setting(key: &str, fate: &[bool]) -> Vec<Command> {
+fn setting_commands(key: &str, ops: &[bool]) -> Vec<Command> {
     let key = || key.to_owned();
     let command = |(number, is_set): (usize, &bool)| match is_set {
         true => Command::SetSetting {
@@ -141,10 +144,10 @@ fn of_setting(key: &str, fate: &[bool]) -> Vec<Command> {
         },
         false => Command::RemoveSetting { key: key() },
     };
-    fate.iter().enumerate().map(command).collect()
+    ops.iter().enumerate().map(command).collect()
 }
 
-fn one_by_one(rows: &[Vec<Command>]) -> History {
+fn history_from_rows(rows: &[Vec<Command>]) -> History {
     let commands = rows.iter().flatten();
     let requests = commands.zip(2..).map(|(command, sequence)| Request {
         origin: origin(1, 1),
@@ -157,10 +160,10 @@ fn one_by_one(rows: &[Vec<Command>]) -> History {
     }
 }
 
-fn origin(node: u64, life: u64) -> Origin {
+fn origin(node: u64, incarnation: u64) -> Origin {
     Origin {
         node: NodeId::new(node),
-        incarnation: Incarnation::new(life),
+        incarnation: Incarnation::new(incarnation),
     }
 }
 
@@ -190,11 +193,11 @@ fn join(id: u64, roles: Roles, admission: JoinCredential) -> Command {
     };
     Command::AddMember {
         candidate,
-        admission,
+        credential: admission,
     }
 }
 
-fn forming() -> Request {
+fn form_request() -> Request {
     Request {
         origin: origin(1, 1),
         sequence: Sequence::new(1),
@@ -209,7 +212,7 @@ fn forming() -> Request {
 fn request() -> impl Strategy<Value = Request> {
     let commands = prop_oneof![
         5 => prop::collection::vec(command(), 1..6),
-        1 => prop::collection::vec(securing(), 1..9),
+        1 => prop::collection::vec(security_command(), 1..9),
     ];
     (
         1..=4_u64,
@@ -217,21 +220,21 @@ fn request() -> impl Strategy<Value = Request> {
         1..200_u64,
         commands,
     )
-        .prop_map(|(node, life, sequence, mut commands)| {
-            if life > 1 && sequence % 4 != 0 {
-                commands.insert(0, up(life));
+        .prop_map(|(node, incarnation, sequence, mut commands)| {
+            if incarnation > 1 && sequence % 4 != 0 {
+                commands.insert(0, member_up(incarnation));
             }
             Request {
-                origin: origin(node, life),
+                origin: origin(node, incarnation),
                 sequence: Sequence::new(sequence),
                 commands,
             }
         })
 }
 
-fn up(life: u64) -> Command {
+fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
-        incarnation: Incarnation::new(life),
+        incarnation: Incarnation::new(incarnation),
         addresses: vec!["10.0.0.1:4370".into()],
         version: "0.1.1".into(),
     }
@@ -239,26 +242,26 @@ fn up(life: u64) -> Command {
 
 fn command() -> impl Strategy<Value = Command> {
     let node = || (1..=5_u64).prop_map(NodeId::new);
-    let life = || (1..3_u64).prop_map(Incarnation::new);
+    let any_incarnation = || (1..3_u64).prop_map(Incarnation::new);
     let epoch = || (1..40_u64).prop_map(|revision| Epoch::new(Revision::new(revision)));
     prop_oneof![
         12 => filter().prop_map(|filter| Command::AddRoute { filter }),
         4 => filter().prop_map(|filter| Command::RemoveRoute { filter }),
         8 => (client(), prop::option::weighted(0.3, epoch()))
-            .prop_map(|(client, expected)| Command::Claim { client, expected }),
+            .prop_map(|(client, expected)| Command::Claim { client, expected_epoch: expected }),
         4 => (client(), epoch()).prop_map(|(client, epoch)| Command::Release { client, epoch }),
         6 => (client(), prop::option::weighted(0.3, epoch()), will()).prop_map(
-            |(client, expected, will)| Command::ClaimWithWill { client, will, expected }
+            |(client, expected, will)| Command::ClaimWithWill { client, will, expected_epoch: expected }
         ),
         2 => (client(), epoch()).prop_map(|(client, epoch)| Command::TakeWill { client, epoch }),
         8 => (client(), prop::option::weighted(0.3, epoch()), prop::option::weighted(0.3, will()))
             .prop_map(|(client, expected, will)| Command::ClaimSession {
                 client,
-                wish: session_wish(expected, will),
+                request: session_request(expected, will),
             }),
         6 => (client(), epoch(), filter()).prop_map(|(client, epoch, filter)| Command::Subscribe {
             client,
-            wish: SubscriptionRequest { epoch, subscription: subscription(filter) },
+            request: SubscriptionRequest { epoch, subscription: subscription(filter) },
         }),
         1 => (client(), epoch(), filter()).prop_map(
             |(client, epoch, filter)| Command::Unsubscribe { client, epoch, filter }
@@ -268,16 +271,16 @@ fn command() -> impl Strategy<Value = Command> {
             epoch,
             expiry_s: Some(3),
         }),
-        1 => Just(Command::EndSessions),
-        1 => (client(), any::<bool>()).prop_map(|(client, is_loss)| Command::PassOver {
+        1 => Just(Command::ExpireSessions),
+        1 => (client(), any::<bool>()).prop_map(|(client, is_loss)| Command::AdvanceCursors {
             shard: 0,
             sessions: vec![(client, Offset::new(9))],
-            is_loss,
+            drops_messages: is_loss,
         }),
         1 => node().prop_map(|to| Command::OfferWills { to }),
         1 => client().prop_map(|client| Command::Kick { client }),
-        4 => (topic(), message(), bound()).prop_map(
-            |(topic, message, within)| Command::Retain { topic, message, within }
+        4 => (topic(), message(), retained_quota()).prop_map(
+            |(topic, message, quota)| Command::Retain { topic, message, quota }
         ),
         2 => topic().prop_map(|topic| Command::ClearRetained { topic }),
         4 => ("[abc]", "[a-z]{0,40}").prop_map(|(key, value)| Command::SetSetting { key, value }),
@@ -289,14 +292,14 @@ fn command() -> impl Strategy<Value = Command> {
             }
         ),
         1 => subject().prop_map(|subject| Command::Unban { subject }),
-        1 => (node(), life())
+        1 => (node(), any_incarnation())
             .prop_map(|(node, incarnation)| Command::MemberDown { node, incarnation }),
-        1 => (1..=6_u64, 1..=6_u64).prop_map(|(id, other)| Command::RetireMember {
+        1 => (1..=6_u64, 1..=6_u64).prop_map(|(id, requester)| Command::RetireMember {
             node: NodeId::new(id),
-            asked_by: NodeId::new(other),
+            requested_by: NodeId::new(requester),
         }),
         1 => (3..=6_u64).prop_map(|id| Command::RemoveMember { node: NodeId::new(id) }),
-        1 => (1..4_u64).prop_map(up),
+        1 => (1..4_u64).prop_map(member_up),
     ]
 }
 
@@ -320,8 +323,9 @@ fn admission() -> impl Strategy<Value = JoinCredential> {
     ]
 }
 
-/// What joining needs, close together, or it would rarely come to anything.
-fn securing() -> impl Strategy<Value = Command> {
+/// Join, token and CA commands. They are generated together because they rarely succeed on their
+/// own.
+fn security_command() -> impl Strategy<Value = Command> {
     let token = || (1..4_u64).prop_map(TokenId::new);
     prop_oneof![
         3 => (4..=6_u64, roles(), admission())
@@ -335,13 +339,14 @@ fn securing() -> impl Strategy<Value = Command> {
             certificate: text.clone().into_bytes(),
             key: SecretKey::new(text.into_bytes()),
         }),
-        2 => (1..3_u32, renewed())
+        2 => (1..3_u32, renewed_nodes())
             .prop_map(|(serial, renewed)| Command::RemoveAuthority { serial, renewed }),
     ]
 }
 
-/// All, or who would rarely be all.
-fn renewed() -> impl Strategy<Value = Vec<NodeId>> {
+/// The nodes with renewed certificates: either all of them or a random list, which is rarely
+/// complete.
+fn renewed_nodes() -> impl Strategy<Value = Vec<NodeId>> {
     let ids = prop_oneof![
         Just((1..=6).collect()),
         prop::collection::vec(1..=6_u64, 0..9)
@@ -352,10 +357,10 @@ fn renewed() -> impl Strategy<Value = Vec<NodeId>> {
 fn filter() -> impl Strategy<Value = TopicFilter> {
     let level = prop_oneof![4 => "[abé]{1,2}", 1 => Just(String::new()), 1 => Just("+".into())];
     let levels = prop::collection::vec(level, 1..4).prop_map(|levels| levels.join("/"));
-    let ends = prop_oneof![3 => Just(""), 1 => Just("/#")];
-    let shares = prop_oneof![4 => Just(""), 1 => Just("$share/g/"), 1 => Just("$share/h/")];
-    (shares, levels, ends)
-        .prop_map(|(share, levels, end)| format!("{share}{levels}{end}"))
+    let suffixes = prop_oneof![3 => Just(""), 1 => Just("/#")];
+    let prefixes = prop_oneof![4 => Just(""), 1 => Just("$share/g/"), 1 => Just("$share/h/")];
+    (prefixes, levels, suffixes)
+        .prop_map(|(prefix, levels, suffix)| format!("{prefix}{levels}{suffix}"))
         .prop_filter_map("empty", |text| TopicFilter::new(text).ok())
 }
 
@@ -375,16 +380,16 @@ fn subject() -> impl Strategy<Value = BanSubject> {
     ]
 }
 
-fn session_wish(expected: Option<Epoch>, will: Option<Will>) -> SessionRequest {
+fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionRequest {
     SessionRequest {
         expected,
-        is_clean: false,
+        clean_start: false,
         expiry_s: 5,
         user: None,
         will,
-        positions: Vec::new(),
-        is_known: false,
-        is_urgent: true,
+        cursors: Vec::new(),
+        has_local_state: false,
+        force_takeover: true,
     }
 }
 
@@ -392,7 +397,7 @@ fn subscription(filter: TopicFilter) -> Subscription {
     Subscription {
         filter,
         since: Revision::default(),
-        terms: SubscriptionParams {
+        params: SubscriptionParams {
             qos: QoS::AtLeastOnce,
             no_local: false,
             retain_as_published: false,
@@ -402,11 +407,11 @@ fn subscription(filter: TopicFilter) -> Subscription {
     }
 }
 
-/// Mostly none, or so small that it is felt.
-fn bound() -> impl Strategy<Value = RetainedQuota> {
+/// Usually unlimited, otherwise small enough to cause rejections.
+fn retained_quota() -> impl Strategy<Value = RetainedQuota> {
     let small = (0..4_u32, 0..2_000_u64);
     let small = small.prop_map(|(messages, bytes)| RetainedQuota { messages, bytes });
-    prop_oneof![3 => Just(RetainedQuota::NONE), 1 => small]
+    prop_oneof![3 => Just(RetainedQuota::UNLIMITED), 1 => small]
 }
 
 fn will() -> impl Strategy<Value = Will> {
@@ -427,7 +432,7 @@ fn message() -> impl Strategy<Value = Message> {
         Just(QoS::ExactlyOnce)
     ];
     let payload = prop::collection::vec(any::<u8>(), 0..300);
-    // Few of them: what expires at the same moment as what it replaces is special.
+    // Few distinct values, to cover replacing a message with one that has the same expiry time.
     let expires = prop::option::weighted(0.7, 1..4_u64);
     (qos, payload, expires).prop_map(|(qos, payload, expires)| Message {
         qos,

@@ -1,4 +1,5 @@
-//! Laws that hold for any history of commands.
+//! Property tests of the cluster state machine: invariants that must hold for any history of
+//! commands. `histories` generates the histories.
 
 mod histories;
 
@@ -13,21 +14,21 @@ use quorate_model::state::view::ClusterView;
 
 use self::histories::{History, history};
 
-fn chunks_of(state: &ClusterState) -> Vec<Vec<u8>> {
-    let mut image = state.image();
-    std::iter::from_fn(|| image.next_chunk()).collect()
+fn snapshot_chunks(state: &ClusterState) -> Vec<Vec<u8>> {
+    let mut snapshot = state.snapshot();
+    std::iter::from_fn(|| snapshot.next_chunk()).collect()
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// A replicant that folds every change holds what the cores hold.
+    /// A replicant that applies every change ends up with the same view as the cores.
     #[test]
-    fn folding_all_changes_equals_the_projection(history in history()) {
+    fn applying_all_changes_reproduces_the_view(history in history()) {
         let mut state = ClusterState::new(1);
         let mut view = ClusterView::new(2);
         history.run(&mut state, |state, changes: &[Change]| {
-            changes.iter().for_each(|change| view.fold(change));
+            changes.iter().for_each(|change| view.apply_change(change));
             prop_assert_eq!(view.digest(), state.view().digest());
             state.validate();
             Ok(())
@@ -37,9 +38,9 @@ proptest! {
         prop_assert_eq!(rows(&view), rows(state.view()));
     }
 
-    /// Who is to leave stays so until it has gone, whatever it says of itself.
+    /// A retiring member stays retiring until it is removed, whatever commands it sends.
     #[test]
-    fn nobody_that_is_to_leave_stays_after_all(history in history()) {
+    fn retiring_is_irreversible(history in history()) {
         let mut state = ClusterState::new(1);
         let mut leaving = BTreeSet::new();
         history.run(&mut state, |state, _| {
@@ -53,63 +54,62 @@ proptest! {
         })?;
     }
 
-    /// Snapshot and restore is the identity: the copy and the original answer
-    /// the same from there on.
+    /// A restored copy equals the original and produces the same results for later commands.
     #[test]
     fn snapshot_then_restore_is_the_identity(history in history(), later in history()) {
         let mut state = ClusterState::new(1);
         history.run(&mut state, |_, _| Ok(()))?;
-        let image_digest = state.image().digest();
-        let mut copy = ClusterState::restore(9, chunks_of(&state)).unwrap();
+        let snapshot_digest = state.snapshot().digest();
+        let mut copy = ClusterState::restore(9, snapshot_chunks(&state)).unwrap();
         copy.validate();
-        prop_assert_eq!(copy.digest(), image_digest);
-        prop_assert_eq!(copy.chain(), state.chain());
+        prop_assert_eq!(copy.digest(), snapshot_digest);
+        prop_assert_eq!(copy.chain_hash(), state.chain_hash());
         prop_assert_eq!(copy.revision(), state.revision());
         prop_assert_eq!(copy.time(), state.time());
-        prop_assert_eq!(chunks_of(&copy), chunks_of(&state));
-        let answers = later.answers(&mut state);
-        prop_assert_eq!(later.answers(&mut copy), answers);
+        prop_assert_eq!(snapshot_chunks(&copy), snapshot_chunks(&state));
+        let results = later.results(&mut state);
+        prop_assert_eq!(later.results(&mut copy), results);
         prop_assert_eq!(copy.digest(), state.digest());
     }
 
-    /// An image is of its moment, whatever is applied while it is written out.
+    /// A snapshot is unaffected by entries that are applied while it is being written.
     #[test]
-    fn an_image_stands_still(history in history(), later in history()) {
+    fn snapshot_is_isolated_from_later_entries(history in history(), later in history()) {
         let mut state = ClusterState::new(1);
         history.run(&mut state, |_, _| Ok(()))?;
-        let expected = chunks_of(&state);
-        let mut image = state.image();
-        let first = image.next_chunk();
+        let expected = snapshot_chunks(&state);
+        let mut snapshot = state.snapshot();
+        let first = snapshot.next_chunk();
         later.run(&mut state, |_, _| Ok(()))?;
-        let rest = std::iter::from_fn(|| image.next_chunk());
+        let rest = std::iter::from_fn(|| snapshot.next_chunk());
         prop_assert_eq!(first.into_iter().chain(rest).collect::<Vec<_>>(), expected);
     }
 
-    /// The seed of the hash index never shows.
+    /// The seed of the in-memory hash tables affects neither results nor digests.
     #[test]
     fn replicas_agree_whatever_their_hash_seed(history in history()) {
-        let mut one = ClusterState::new(1);
-        let mut two = ClusterState::new(u64::MAX);
-        prop_assert_eq!(history.answers(&mut one), history.answers(&mut two));
-        prop_assert_eq!(one.digest(), two.digest());
-        prop_assert_eq!(one.chain(), two.chain());
+        let mut state_a = ClusterState::new(1);
+        let mut state_b = ClusterState::new(u64::MAX);
+        prop_assert_eq!(history.results(&mut state_a), history.results(&mut state_b));
+        prop_assert_eq!(state_a.digest(), state_b.digest());
+        prop_assert_eq!(state_a.chain_hash(), state_b.chain_hash());
     }
 
-    /// Rows that do not depend on each other may come in any order.
+    /// Changes to independent rows yield the same digest in any order.
     #[test]
     fn the_digest_is_independent_of_the_order_of_rows(
-        (forth, back) in histories::rows_in_two_orders()
+        (ordered, shuffled) in histories::rows_in_two_orders()
     ) {
-        let mut one = ClusterState::new(1);
-        let mut two = ClusterState::new(1);
-        forth.run(&mut one, |_, _| Ok(()))?;
-        back.run(&mut two, |_, _| Ok(()))?;
-        prop_assert_eq!(one.view().digest(), two.view().digest());
+        let mut state_a = ClusterState::new(1);
+        let mut state_b = ClusterState::new(1);
+        ordered.run(&mut state_a, |_, _| Ok(()))?;
+        shuffled.run(&mut state_b, |_, _| Ok(()))?;
+        prop_assert_eq!(state_a.view().digest(), state_b.view().digest());
     }
 
-    /// What is encoded decodes to itself, and equal values to equal bytes.
+    /// Encoding round-trips, and equal values encode to equal bytes.
     #[test]
-    fn batches_survive_the_wire(history in history()) {
+    fn requests_and_batches_round_trip(history in history()) {
         for request in &history.requests {
             let bytes = wire::encode_request(request);
             prop_assert_eq!(&wire::decode_request(&bytes).unwrap(), request);
@@ -118,42 +118,43 @@ proptest! {
         let batch = history.batch(Timestamp::new(1));
         let bytes = wire::encode_batch(&batch);
         prop_assert_eq!(&wire::decode_batch(&bytes).unwrap(), &batch);
-        let packed = wire::pack_batch(bytes);
-        prop_assert_eq!(wire::check_batch(&packed), Ok(()));
-        prop_assert_eq!(wire::decode_batch(&packed).unwrap(), batch);
+        let compressed = wire::compress_batch(bytes);
+        prop_assert_eq!(wire::check_batch(&compressed), Ok(()));
+        prop_assert_eq!(wire::decode_batch(&compressed).unwrap(), batch);
     }
 
-    /// Damaged bytes are errors, never panics, and never half a state.
+    /// Corrupt input yields an error, never a panic or a partially restored state.
     #[test]
-    fn damage_is_told(history in history(), at in any::<prop::sample::Index>(), flip in 1..=255_u8) {
+    fn corruption_is_detected(history in history(), position in any::<prop::sample::Index>(), flip in 1..=255_u8) {
         let bytes = wire::encode_batch(&history.batch(Timestamp::new(1)));
-        let mut bytes = wire::pack_batch(bytes);
-        let place = at.index(bytes.len());
-        bytes[place] ^= flip;
+        let mut bytes = wire::compress_batch(bytes);
+        let offset = position.index(bytes.len());
+        bytes[offset] ^= flip;
         prop_assert!(wire::decode_batch(&bytes).is_err());
 
         let mut state = ClusterState::new(1);
         history.run(&mut state, |_, _| Ok(()))?;
-        let mut chunks = chunks_of(&state);
-        let chunk = at.index(chunks.len());
-        let place = at.index(chunks[chunk].len());
-        chunks[chunk][place] ^= flip;
+        let mut chunks = snapshot_chunks(&state);
+        let chunk = position.index(chunks.len());
+        let offset = position.index(chunks[chunk].len());
+        chunks[chunk][offset] ^= flip;
         prop_assert!(ClusterState::restore(1, &chunks).is_err());
-        chunks[chunk][place] ^= flip;
+        chunks[chunk][offset] ^= flip;
         chunks.remove(chunk);
         prop_assert!(ClusterState::restore(1, &chunks).is_err());
     }
 
-    /// A body that is well sealed and yet garbage inside must not get through.
+    /// Arbitrary bytes inside a frame with a valid checksum must not cause a panic or restore as a
+    /// state.
     #[test]
-    fn garbage_under_a_good_seal_is_refused_or_sound(body in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn garbage_with_valid_checksum_is_handled_safely(body in prop::collection::vec(any::<u8>(), 0..400)) {
         use quorate_model::protocol::frame::{self, Format};
         for kind in [*b"QBAT", *b"QLZ4", *b"QREQ", *b"QOUT", *b"QSNP"] {
-            let sealed = frame::seal_raw(Format::new(kind, 1), &body);
-            prop_assert_eq!(wire::check_batch(&sealed), wire::decode_batch(&sealed).map(drop));
-            let _ = wire::decode_request(&sealed);
-            let _ = wire::decode_outcome(&sealed);
-            prop_assert!(ClusterState::restore(1, [sealed]).is_err());
+            let framed = frame::encode_raw(Format::new(kind, 1), &body);
+            prop_assert_eq!(wire::check_batch(&framed), wire::decode_batch(&framed).map(drop));
+            let _ = wire::decode_request(&framed);
+            let _ = wire::decode_outcome(&framed);
+            prop_assert!(ClusterState::restore(1, [framed]).is_err());
         }
     }
 }
@@ -161,22 +162,22 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
-    /// Close to a real batch, under a good checksum: the check alone and the
-    /// decoding agree about it, and what gets through is a batch like any other.
+    /// For a slightly corrupted batch with a valid checksum, `check_batch` and `decode_batch`
+    /// agree, and any batch that is accepted round-trips.
     #[test]
-    fn a_damaged_batch_under_a_good_seal_is_refused_or_sound(
+    fn corrupt_batch_with_valid_checksum_is_rejected_or_valid(
         history in history(),
-        damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
         use quorate_model::protocol::frame::{self, Format, HEADER_BYTES};
         let mut bytes = wire::encode_batch(&history.batch(Timestamp::new(1)));
         let body = &mut bytes[HEADER_BYTES..];
-        for (at, byte) in damage {
-            body[at.index(body.len())] = byte;
+        for (position, byte) in corruptions {
+            body[position.index(body.len())] = byte;
         }
-        let sealed = frame::seal_raw(Format::new(*b"QBAT", 1), body);
-        let decoded = wire::decode_batch(&sealed);
-        prop_assert_eq!(wire::check_batch(&sealed), decoded.clone().map(drop));
+        let framed = frame::encode_raw(Format::new(*b"QBAT", 1), body);
+        let decoded = wire::decode_batch(&framed);
+        prop_assert_eq!(wire::check_batch(&framed), decoded.clone().map(drop));
         if let Ok(batch) = decoded {
             prop_assert_eq!(wire::decode_batch(&wire::encode_batch(&batch)), Ok(batch));
         }
@@ -184,35 +185,36 @@ proptest! {
 }
 
 #[test]
-fn a_history_must_exercise_what_the_laws_speak_of() {
-    // The laws would hold of histories in which everything is refused.
+fn generated_histories_cover_all_outcomes() {
+    // The properties above would hold trivially if every generated command were rejected.
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let (mut done, mut claimed, mut inherited, mut rejected, mut entered) = (0, 0, 0, 0, 0);
-    let mut seen = BTreeSet::new();
+    let (mut done, mut claimed, mut wills_returned, mut rejected, mut sessions_granted) =
+        (0, 0, 0, 0, 0);
+    let mut seen_kinds = BTreeSet::new();
     for _ in 0..1_000 {
         let history: History = history().new_tree(&mut runner).unwrap().current();
         let mut state = ClusterState::new(1);
-        for line in history.answers(&mut state) {
+        for line in history.results(&mut state) {
             done += line.matches("Done").count();
-            claimed += line.matches("Claimed").count();
-            inherited += line.matches("Inherited").count();
-            entered += line.matches("Entered").count();
+            claimed += line.matches("Claimed {").count();
+            wills_returned += line.matches("ClaimedWithPreviousWill").count();
+            sessions_granted += line.matches("SessionClaimed").count();
             rejected += line.matches("Rejected").count();
         }
         assert!(state.revision() > Revision::new(1));
         for (_, event) in state.events() {
-            let words = format!("{:?}", event.what);
-            seen.extend(words.split(' ').next().map(ToOwned::to_owned));
+            let debug_text = format!("{:?}", event.kind);
+            seen_kinds.extend(debug_text.split(' ').next().map(ToOwned::to_owned));
         }
         if state.tokens().any(|(_, token)| token.used_by.is_some()) {
-            seen.insert("Used".to_owned());
+            seen_kinds.insert("Used".to_owned());
         }
     }
     assert!(
-        done > 500 && claimed > 50 && inherited > 5 && rejected > 50 && entered > 50,
-        "{done} {claimed} {inherited} {rejected} {entered}"
+        done > 500 && claimed > 50 && wills_returned > 5 && rejected > 50 && sessions_granted > 50,
+        "{done} {claimed} {wills_returned} {rejected} {sessions_granted}"
     );
-    // Every kind of event, and a token that admitted a core.
-    assert_eq!(seen.len(), 12, "{seen:?}");
+    // All 11 event kinds, plus a token that admitted a core.
+    assert_eq!(seen_kinds.len(), 12, "{seen_kinds:?}");
 }

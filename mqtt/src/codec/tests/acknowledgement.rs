@@ -1,116 +1,131 @@
-use super::{OF_3, bytes, decode_one, id, reads_as, refused, same};
+//! Codec tests for PUBACK, PUBREC, PUBREL and PUBCOMP, which share one layout.
+//!
+//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
+//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+
+use super::{
+    V3_VERSIONS, assert_decodes_to, assert_rejected, assert_round_trip, decode_one, id, parse_hex,
+};
 use crate::codec::{DecodeError, Malformed, UserProperties};
 use crate::packet::{Acknowledgement, Diagnostics, Packet};
 use crate::reason::ReasonCode;
 use crate::version::Version::V5;
 
-type Make = for<'a> fn(Acknowledgement<'a>) -> Packet<'a>;
+type PacketConstructor = for<'a> fn(Acknowledgement<'a>) -> Packet<'a>;
 
-const OF_PUBLISH: &[u8] = &[0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99];
-const OF_RELEASE: &[u8] = &[0x00, 0x92];
+const PUBACK_PUBREC_CODES: &[u8] = &[0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99];
+const PUBREL_PUBCOMP_CODES: &[u8] = &[0x00, 0x92];
 
-/// Each with its first byte and its codes.
-const KINDS: [(&str, Make, &[u8]); 4] = [
-    ("40", |ack| Packet::PubAck(ack), OF_PUBLISH),
-    ("50", |ack| Packet::PubRec(ack), OF_PUBLISH),
-    ("62", |ack| Packet::PubRel(ack), OF_RELEASE),
-    ("70", |ack| Packet::PubComp(ack), OF_RELEASE),
+/// The first byte, constructor and allowed reason codes of each packet type.
+const ACK_TYPES: [(&str, PacketConstructor, &[u8]); 4] = [
+    ("40", |ack| Packet::PubAck(ack), PUBACK_PUBREC_CODES),
+    ("50", |ack| Packet::PubRec(ack), PUBACK_PUBREC_CODES),
+    ("62", |ack| Packet::PubRel(ack), PUBREL_PUBCOMP_CODES),
+    ("70", |ack| Packet::PubComp(ack), PUBREL_PUBCOMP_CODES),
 ];
 
 #[test]
-fn a_packet_id_alone_is_a_success_in_every_version() {
-    for (first, make, _) in KINDS {
-        let success = make(Acknowledgement::new(id(0x1234), ReasonCode::Success));
-        for version in super::ALL {
-            same(version, &format!("{first} 02 1234"), &success);
-            refused(
+fn packet_id_alone_means_success() {
+    for (first_byte, to_packet, _) in ACK_TYPES {
+        let success = to_packet(Acknowledgement::new(id(0x1234), ReasonCode::Success));
+        for version in super::ALL_VERSIONS {
+            assert_round_trip(version, &format!("{first_byte} 02 1234"), &success);
+            assert_rejected(
                 version,
-                &format!("{first} 02 0000"),
+                &format!("{first_byte} 02 0000"),
                 Malformed::PacketIdZero,
             );
-            refused(version, &format!("{first} 01 12"), Malformed::Short);
-            refused(version, &format!("{first} 00"), Malformed::Short);
+            assert_rejected(
+                version,
+                &format!("{first_byte} 01 12"),
+                Malformed::Truncated,
+            );
+            assert_rejected(version, &format!("{first_byte} 00"), Malformed::Truncated);
         }
-        reads_as(V5, &format!("{first} 03 1234 00"), &success);
-        reads_as(V5, &format!("{first} 04 1234 00 00"), &success);
-        for version in OF_3 {
-            let longer = format!("{first} 03 1234 00");
-            refused(version, &longer, Malformed::TrailingBytes);
+        assert_decodes_to(V5, &format!("{first_byte} 03 1234 00"), &success);
+        assert_decodes_to(V5, &format!("{first_byte} 04 1234 00 00"), &success);
+        for version in V3_VERSIONS {
+            let longer = format!("{first_byte} 03 1234 00");
+            assert_rejected(version, &longer, Malformed::TrailingBytes);
         }
     }
 }
 
 #[test]
-fn each_has_its_reason_codes() {
-    for (first, make, codes) in KINDS {
+fn only_allowed_reason_codes_decode() {
+    for (first_byte, to_packet, codes) in ACK_TYPES {
         for code in 0..=255 {
-            let notation = format!("{first} 03 0001 {code:02x}");
+            let notation = format!("{first_byte} 03 0001 {code:02x}");
             if !codes.contains(&code) {
-                refused(V5, &notation, DecodeError::ReasonCode { code });
+                assert_rejected(V5, &notation, DecodeError::ReasonCode { code });
                 continue;
             }
             let reason = ReasonCode::from_byte(code).unwrap();
-            let ack = make(Acknowledgement::new(id(1), reason));
+            let ack = to_packet(Acknowledgement::new(id(1), reason));
             match reason {
-                ReasonCode::Success => reads_as(V5, &notation, &ack),
-                _ => same(V5, &notation, &ack),
+                ReasonCode::Success => assert_decodes_to(V5, &notation, &ack),
+                _ => assert_round_trip(V5, &notation, &ack),
             }
         }
     }
 }
 
 #[test]
-fn a_reason_can_be_explained() {
-    for (first, make, codes) in KINDS {
+fn reason_string_and_user_properties_round_trip() {
+    for (first_byte, to_packet, codes) in ACK_TYPES {
         for code in codes {
-            let mut block = Vec::new();
+            let mut property_buf = Vec::new();
             let ack = Acknowledgement {
                 packet_id: id(65_535),
                 reason: ReasonCode::from_byte(*code).unwrap(),
                 diagnostics: Diagnostics {
                     reason_string: Some("why"),
-                    user_properties: UserProperties::build([("k", "v")], &mut block),
+                    user_properties: UserProperties::build([("k", "v")], &mut property_buf),
                 },
             };
-            let notation = format!("{first} (ffff {code:02x} (1f [why] 26 [k] [v]))");
-            same(V5, &notation, &make(ack));
+            let notation = format!("{first_byte} (ffff {code:02x} (1f [why] 26 [k] [v]))");
+            assert_round_trip(V5, &notation, &to_packet(ack));
         }
     }
 }
 
 #[test]
-fn version_3_leaves_out_what_it_has_no_place_for() {
-    for (first, make, codes) in KINDS {
+fn v3_omits_reason_code_and_properties() {
+    for (first_byte, to_packet, codes) in ACK_TYPES {
         let reason = ReasonCode::from_byte(*codes.last().unwrap()).unwrap();
         let mut ack = Acknowledgement::new(id(1), reason);
         ack.diagnostics.reason_string = Some("why");
-        for version in OF_3 {
-            let encoded = super::encoded(version, &make(ack.clone()));
-            assert_eq!(encoded, bytes(&format!("{first} 02 0001")));
+        for version in V3_VERSIONS {
+            let encoded = super::encode_to_vec(version, &to_packet(ack.clone()));
+            assert_eq!(encoded, parse_hex(&format!("{first_byte} 02 0001")));
         }
     }
 }
 
 #[test]
-fn neither_shorter_nor_longer_in_version_5() {
-    for (first, _, _) in KINDS {
-        refused(V5, &format!("{first} (0001 00 01)"), Malformed::Short);
-        refused(
+fn v5_rejects_malformed_body() {
+    for (first_byte, _, _) in ACK_TYPES {
+        assert_rejected(
             V5,
-            &format!("{first} (0001 00 00 00)"),
+            &format!("{first_byte} (0001 00 01)"),
+            Malformed::Truncated,
+        );
+        assert_rejected(
+            V5,
+            &format!("{first_byte} (0001 00 00 00)"),
             Malformed::TrailingBytes,
         );
-        refused(
+        assert_rejected(
             V5,
-            &format!("{first} (0001 00 (1f [a]) 00)"),
+            &format!("{first_byte} (0001 00 (1f [a]) 00)"),
             Malformed::TrailingBytes,
         );
-        refused(
+        assert_rejected(
             V5,
-            &format!("{first} (0001 00 (1f 0001 00))"),
+            &format!("{first_byte} (0001 00 (1f 0001 00))"),
             Malformed::Nul,
         );
-        let empty_text = format!("{first} (0001 00 (1f []))");
-        assert!(decode_one(V5, &bytes(&empty_text)).is_ok());
+        let empty_reason_string = format!("{first_byte} (0001 00 (1f []))");
+        assert!(decode_one(V5, &parse_hex(&empty_reason_string)).is_ok());
     }
 }

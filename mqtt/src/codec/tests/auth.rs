@@ -1,10 +1,15 @@
-use super::{refused, same};
+//! Codec tests for the MQTT 5 AUTH packet.
+//!
+//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
+//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+
+use super::{assert_rejected, assert_round_trip};
 use crate::codec::{DecodeError, Malformed, UserProperties};
 use crate::packet::{Auth, Diagnostics, Packet};
 use crate::reason::ReasonCode;
 use crate::version::Version::V5;
 
-fn step(reason: ReasonCode) -> Auth<'static> {
+fn scram_auth(reason: ReasonCode) -> Auth<'static> {
     Auth {
         reason,
         method: Some("SCRAM"),
@@ -14,52 +19,52 @@ fn step(reason: ReasonCode) -> Auth<'static> {
 }
 
 #[test]
-fn success_may_be_empty() {
+fn success_may_have_empty_body() {
     let auth = Auth {
         method: None,
-        ..step(ReasonCode::Success)
+        ..scram_auth(ReasonCode::Success)
     };
-    same(V5, "f0 00", &Packet::Auth(auth));
+    assert_round_trip(V5, "f0 00", &Packet::Auth(auth));
 }
 
 #[test]
-fn its_reason_codes() {
+fn only_allowed_reason_codes_decode() {
     for code in 0..=255 {
         let notation = format!("f0 0a {code:02x} 08 15 0005 534352414d");
         match code {
             0x00 | 0x18 | 0x19 => {
                 let reason = ReasonCode::from_byte(code).unwrap();
-                same(V5, &notation, &Packet::Auth(step(reason)));
+                assert_round_trip(V5, &notation, &Packet::Auth(scram_auth(reason)));
             }
-            _ => refused(V5, &notation, DecodeError::ReasonCode { code }),
+            _ => assert_rejected(V5, &notation, DecodeError::ReasonCode { code }),
         }
     }
 }
 
 #[test]
-fn with_all_that_it_can_have() {
-    let mut block = Vec::new();
+fn all_properties_round_trip() {
+    let mut property_buf = Vec::new();
     let auth = Auth {
         data: Some(&[0, 0xff]),
         diagnostics: Diagnostics {
             reason_string: Some("why"),
-            user_properties: UserProperties::build([("k", "v")], &mut block),
+            user_properties: UserProperties::build([("k", "v")], &mut property_buf),
         },
-        ..step(ReasonCode::ContinueAuthentication)
+        ..scram_auth(ReasonCode::ContinueAuthentication)
     };
     let notation = "f0 (18 (15 [SCRAM] 16 0002 00ff 1f [why] 26 [k] [v]))";
-    same(V5, notation, &Packet::Auth(auth));
+    assert_round_trip(V5, notation, &Packet::Auth(auth));
 }
 
 #[test]
-fn it_has_a_method_unless_it_is_empty() {
+fn non_empty_auth_requires_method() {
     for code in ["00", "18", "19"] {
-        let without = format!("f0 ({code} (16 0001 aa))");
-        refused(V5, &without, DecodeError::NoAuthMethod);
-        refused(V5, &format!("f0 ({code} ())"), DecodeError::NoAuthMethod);
-        // Unlike an acknowledgement it has properties once it has a reason.
-        refused(V5, &format!("f0 ({code})"), Malformed::Short);
+        let without_method = format!("f0 ({code} (16 0001 aa))");
+        assert_rejected(V5, &without_method, DecodeError::NoAuthMethod);
+        assert_rejected(V5, &format!("f0 ({code} ())"), DecodeError::NoAuthMethod);
+        // Unlike a PUBACK, an AUTH with a reason code must also have a property length.
+        assert_rejected(V5, &format!("f0 ({code})"), Malformed::Truncated);
     }
-    refused(V5, "f0 (18 (15 [m]) 00)", Malformed::TrailingBytes);
-    refused(V5, "f0 (18 (15 0001 00))", Malformed::Nul);
+    assert_rejected(V5, "f0 (18 (15 [m]) 00)", Malformed::TrailingBytes);
+    assert_rejected(V5, "f0 (18 (15 0001 00))", Malformed::Nul);
 }

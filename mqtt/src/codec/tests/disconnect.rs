@@ -1,70 +1,79 @@
-use super::{ALL, OF_3, encoded, reads_as, refused, same};
+//! Codec tests for DISCONNECT, which is empty in MQTT 3 and may carry a reason code and properties
+//! in MQTT 5.
+//!
+//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
+//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+
+use super::{
+    ALL_VERSIONS, V3_VERSIONS, assert_decodes_to, assert_rejected, assert_round_trip, encode_to_vec,
+};
 use crate::codec::{DecodeError, Malformed, UserProperties};
 use crate::packet::{Diagnostics, Disconnect, Packet};
 use crate::reason::ReasonCode;
 use crate::version::Version::V5;
 
 #[test]
-fn normal_in_every_version() {
+fn normal_disconnect_is_empty_in_every_version() {
     let normal = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
-    for version in ALL {
-        same(version, "e0 00", &normal);
+    for version in ALL_VERSIONS {
+        assert_round_trip(version, "e0 00", &normal);
     }
-    reads_as(V5, "e0 01 00", &normal);
-    reads_as(V5, "e0 02 00 00", &normal);
-    for version in OF_3 {
-        refused(version, "e0 01 00", Malformed::TrailingBytes);
+    assert_decodes_to(V5, "e0 01 00", &normal);
+    assert_decodes_to(V5, "e0 02 00 00", &normal);
+    for version in V3_VERSIONS {
+        assert_rejected(version, "e0 01 00", Malformed::TrailingBytes);
         let with_reason = Packet::Disconnect(Disconnect::new(ReasonCode::ServerBusy));
-        assert_eq!(encoded(version, &with_reason), [0xe0, 0]);
+        assert_eq!(encode_to_vec(version, &with_reason), [0xe0, 0]);
     }
 }
 
-/// Table 3-10 of the standard, and 0x8C, which Table 2-6 gives to DISCONNECT too.
+/// The allowed codes are those in MQTT 5 Table 3-10, plus 0x8C, which Table 2-6 also lists for
+/// DISCONNECT.
 #[test]
-fn its_reason_codes() {
-    let is_right =
+fn only_allowed_reason_codes_decode() {
+    let is_allowed =
         |code| matches!(code, 0x00 | 0x04 | 0x80..=0x83 | 0x87 | 0x89 | 0x8b..=0x90 | 0x93..=0xa2);
     for code in 0..=255 {
         let notation = format!("e0 01 {code:02x}");
-        if !is_right(code) {
-            refused(V5, &notation, DecodeError::ReasonCode { code });
+        if !is_allowed(code) {
+            assert_rejected(V5, &notation, DecodeError::ReasonCode { code });
         } else if code != 0 {
             let reason = ReasonCode::from_byte(code).unwrap();
-            same(V5, &notation, &Packet::Disconnect(Disconnect::new(reason)));
+            assert_round_trip(V5, &notation, &Packet::Disconnect(Disconnect::new(reason)));
         }
     }
 }
 
 #[test]
-fn version_5_with_all_that_it_can_have() {
-    let mut block = Vec::new();
+fn v5_all_properties_round_trip() {
+    let mut property_buf = Vec::new();
     let disconnect = Disconnect {
         reason: ReasonCode::DisconnectWithWill,
         session_expiry_s: Some(60),
         server_reference: Some("s"),
         diagnostics: Diagnostics {
             reason_string: Some(""),
-            user_properties: UserProperties::build([("k", "v")], &mut block),
+            user_properties: UserProperties::build([("k", "v")], &mut property_buf),
         },
     };
     let notation = "e0 (04 (11 0000003c 1c [s] 1f [] 26 [k] [v]))";
-    same(V5, notation, &Packet::Disconnect(disconnect));
-    let expiry_alone = Disconnect {
+    assert_round_trip(V5, notation, &Packet::Disconnect(disconnect));
+    let expiry_only = Disconnect {
         session_expiry_s: Some(0),
         ..Disconnect::new(ReasonCode::Success)
     };
     let notation = "e0 (00 (11 00000000))";
-    same(V5, notation, &Packet::Disconnect(expiry_alone));
-    let reference_alone = Disconnect {
+    assert_round_trip(V5, notation, &Packet::Disconnect(expiry_only));
+    let reference_only = Disconnect {
         server_reference: Some("x"),
         ..Disconnect::new(ReasonCode::Success)
     };
-    same(V5, "e0 (00 (1c [x]))", &Packet::Disconnect(reference_alone));
+    assert_round_trip(V5, "e0 (00 (1c [x]))", &Packet::Disconnect(reference_only));
 }
 
 #[test]
-fn neither_shorter_nor_longer() {
-    refused(V5, "e0 02 00 01", Malformed::Short);
-    refused(V5, "e0 03 00 00 00", Malformed::TrailingBytes);
-    refused(V5, "e0 (00 (11 0000))", Malformed::Short);
+fn rejects_truncated_body_and_trailing_bytes() {
+    assert_rejected(V5, "e0 02 00 01", Malformed::Truncated);
+    assert_rejected(V5, "e0 03 00 00 00", Malformed::TrailingBytes);
+    assert_rejected(V5, "e0 (00 (11 0000))", Malformed::Truncated);
 }

@@ -1,10 +1,13 @@
+//! Tests of MQTT 5 reason codes: their conversion from bytes, their display text, and the code that
+//! each decode error maps to.
+
 use crate::codec::{DecodeError, Malformed};
 use crate::reason::ReasonCode;
 
 #[test]
-fn every_refusal_has_the_reason_code_of_the_standard() {
+fn decode_errors_map_to_standard_reason_codes() {
     let table = [
-        (DecodeError::Malformed(Malformed::Short), 0x81),
+        (DecodeError::Malformed(Malformed::Truncated), 0x81),
         (DecodeError::MisplacedProperty { id: 1 }, 0x81),
         (DecodeError::DuplicateProperty { id: 1 }, 0x82),
         (DecodeError::PropertyValue { id: 1, value: 2 }, 0x82),
@@ -27,7 +30,7 @@ fn every_refusal_has_the_reason_code_of_the_standard() {
 }
 
 #[test]
-fn every_reason_code_is_found_by_its_byte_and_nothing_else_is() {
+fn from_byte_accepts_exactly_the_defined_codes() {
     let is_defined =
         |byte: u8| matches!(byte, 0x00..=0x02 | 0x04 | 0x10 | 0x11 | 0x18 | 0x19 | 0x80..=0xa2);
     for byte in 0..=255 {
@@ -41,10 +44,10 @@ fn every_reason_code_is_found_by_its_byte_and_nothing_else_is() {
 }
 
 #[test]
-fn texts_of_different_codes_differ() {
-    let texts: std::collections::BTreeSet<_> = (0..=255)
+fn reason_code_descriptions_are_distinct() {
+    let descriptions: std::collections::BTreeSet<_> = (0..=255)
         .filter_map(ReasonCode::from_byte)
         .map(|code| code.to_string())
         .collect();
-    assert_eq!(texts.len(), 43);
+    assert_eq!(descriptions.len(), 43);
 }

@@ -1,7 +1,12 @@
+//! Tests of framing: `split` finds packet boundaries in a byte stream using the Remaining Length
+//! field, and enforces the maximum packet size.
+//!
+//! Input is written as hex bytes, with literal text in single quotes.
+
 use proptest::prelude::*;
 
 use super::arbitrary::{any_packet, any_version};
-use super::{bytes, encoded, variable};
+use super::{encode_to_vec, encode_varint, parse_hex};
 use crate::codec::frame::{Frame, MAX_VARIABLE_INTEGER, Split, split, variable_integer_bytes};
 use crate::codec::{DecodeError, Malformed};
 use crate::reason::ReasonCode;
@@ -9,22 +14,25 @@ use crate::reason::ReasonCode;
 const NO_LIMIT: usize = usize::MAX;
 
 #[test]
-fn a_whole_packet_is_split_off_and_the_rest_left() {
-    let bytes = bytes("30 04 0001'a' 00 c0 00");
+fn splits_off_one_packet_at_a_time() {
+    let bytes = parse_hex("30 04 0001'a' 00 c0 00");
     let frame = Frame {
-        first: 0x30,
+        first_byte: 0x30,
         body: &bytes[2..6],
     };
-    let whole = Split::Whole { frame, bytes: 6 };
-    assert_eq!(split(&bytes, NO_LIMIT), Ok(whole));
+    let complete = Split::Complete { frame, bytes: 6 };
+    assert_eq!(split(&bytes, NO_LIMIT), Ok(complete));
     let body = &[][..];
-    let frame = Frame { first: 0xc0, body };
-    let whole = Split::Whole { frame, bytes: 2 };
-    assert_eq!(split(&bytes[6..], NO_LIMIT), Ok(whole));
+    let frame = Frame {
+        first_byte: 0xc0,
+        body,
+    };
+    let complete = Split::Complete { frame, bytes: 2 };
+    assert_eq!(split(&bytes[6..], NO_LIMIT), Ok(complete));
 }
 
 #[test]
-fn how_much_is_missing_is_told_as_soon_as_it_is_known() {
+fn partial_packet_reports_total_size_once_known() {
     let cases = [
         ("", None),
         ("30", None),
@@ -37,12 +45,16 @@ fn how_much_is_missing_is_told_as_soon_as_it_is_known() {
     ];
     for (notation, total) in cases {
         let partial = Split::Partial { total };
-        assert_eq!(split(&bytes(notation), NO_LIMIT), Ok(partial), "{notation}");
+        assert_eq!(
+            split(&parse_hex(notation), NO_LIMIT),
+            Ok(partial),
+            "{notation}"
+        );
     }
 }
 
 #[test]
-fn a_length_has_at_most_four_bytes_and_one_form() {
+fn remaining_length_must_be_minimal_and_at_most_four_bytes() {
     for notation in [
         "30 80 80 80 80",
         "30 ff ff ff ff",
@@ -54,35 +66,39 @@ fn a_length_has_at_most_four_bytes_and_one_form() {
         "30 81 80 80 00",
     ] {
         let error = DecodeError::Malformed(Malformed::VariableInteger);
-        assert_eq!(split(&bytes(notation), NO_LIMIT), Err(error), "{notation}");
-        assert_eq!(split(&bytes(notation), 10), Err(error), "{notation}");
+        assert_eq!(
+            split(&parse_hex(notation), NO_LIMIT),
+            Err(error),
+            "{notation}"
+        );
+        assert_eq!(split(&parse_hex(notation), 10), Err(error), "{notation}");
         assert_eq!(error.reason(), ReasonCode::MalformedPacket);
     }
 }
 
 #[test]
-fn what_is_too_large_is_refused_when_nothing_but_its_length_is_there() {
+fn oversized_packet_is_rejected_from_header_alone() {
     let error = DecodeError::TooLarge {
         bytes: 5 + MAX_VARIABLE_INTEGER,
         limit: 1000,
     };
-    assert_eq!(split(&bytes("30 ff ff ff 7f"), 1000), Err(error));
+    assert_eq!(split(&parse_hex("30 ff ff ff 7f"), 1000), Err(error));
     assert_eq!(error.reason(), ReasonCode::PacketTooLarge);
 
-    let header_alone = bytes("30 7f");
+    let header_only = parse_hex("30 7f");
     let partial = Split::Partial { total: Some(129) };
-    assert_eq!(split(&header_alone, 129), Ok(partial));
+    assert_eq!(split(&header_only, 129), Ok(partial));
     let error = DecodeError::TooLarge {
         bytes: 129,
         limit: 128,
     };
-    assert_eq!(split(&header_alone, 128), Err(error));
-    assert!(split(&bytes("c0 00"), 2).is_ok());
-    assert!(split(&bytes("c0 00"), 1).is_err());
+    assert_eq!(split(&header_only, 128), Err(error));
+    assert!(split(&parse_hex("c0 00"), 2).is_ok());
+    assert!(split(&parse_hex("c0 00"), 1).is_err());
 }
 
 #[test]
-fn a_length_takes_the_bytes_that_the_standard_has_in_its_table() {
+fn remaining_length_boundaries_match_the_standard() {
     let table = [
         (0, "00"),
         (127, "7f"),
@@ -94,62 +110,63 @@ fn a_length_takes_the_bytes_that_the_standard_has_in_its_table() {
         (268_435_455, "ff ff ff 7f"),
     ];
     for (value, notation) in table {
-        let length = bytes(notation);
-        assert_eq!(variable(value), length);
+        let length = parse_hex(notation);
+        assert_eq!(encode_varint(value), length);
         assert_eq!(variable_integer_bytes(value), length.len());
         let total = 1 + length.len() + value;
-        let begins = [&[0x30][..], &length].concat();
-        let is = split(&begins, NO_LIMIT).unwrap();
+        let header = [&[0x30][..], &length].concat();
+        let result = split(&header, NO_LIMIT).unwrap();
         match value {
-            0 => assert!(matches!(is, Split::Whole { bytes: 2, .. })),
-            _ => assert_eq!(is, Split::Partial { total: Some(total) }),
+            0 => assert!(matches!(result, Split::Complete { bytes: 2, .. })),
+            _ => assert_eq!(result, Split::Partial { total: Some(total) }),
         }
     }
 }
 
-/// What a connection does: it keeps what is no whole packet yet.
-fn split_in_pieces(stream: &[u8], pieces: &[usize]) -> Vec<(u8, Vec<u8>)> {
-    let (mut kept, mut frames) = (Vec::new(), Vec::new());
+/// Feeds `stream` to `split` in chunks, buffering partial packets as a connection would. Returns
+/// the first byte and body of each frame.
+fn split_in_chunks(stream: &[u8], chunk_sizes: &[usize]) -> Vec<(u8, Vec<u8>)> {
+    let (mut buffer, mut frames) = (Vec::new(), Vec::new());
     let mut rest = stream;
-    let mut pieces = pieces.iter().cycle();
+    let mut chunk_sizes = chunk_sizes.iter().cycle();
     while !rest.is_empty() {
-        let piece = *pieces.next().unwrap();
-        let (now, later) = rest.split_at(piece.min(rest.len()));
-        kept.extend_from_slice(now);
-        rest = later;
+        let chunk_size = *chunk_sizes.next().unwrap();
+        let (chunk, remainder) = rest.split_at(chunk_size.min(rest.len()));
+        buffer.extend_from_slice(chunk);
+        rest = remainder;
         loop {
-            match split(&kept, NO_LIMIT).unwrap() {
-                Split::Whole { frame, bytes } => {
-                    frames.push((frame.first, frame.body.to_vec()));
-                    kept.drain(..bytes);
+            match split(&buffer, NO_LIMIT).unwrap() {
+                Split::Complete { frame, bytes } => {
+                    frames.push((frame.first_byte, frame.body.to_vec()));
+                    buffer.drain(..bytes);
                 }
                 Split::Partial { total } => {
-                    assert!(total.is_none_or(|total| total > kept.len()));
+                    assert!(total.is_none_or(|total| total > buffer.len()));
                     break;
                 }
             }
         }
     }
-    assert!(kept.is_empty(), "{kept:02x?} are left over");
+    assert!(buffer.is_empty(), "unconsumed bytes: {buffer:02x?}");
     frames
 }
 
 proptest! {
     #[test]
-    fn any_pieces_of_a_stream_give_the_same_packets(
-        (packets, pieces) in any_version().prop_flat_map(|version| (
-            prop::collection::vec(any_packet(version).prop_map(move |one| encoded(version, &one)), 1..6),
+    fn framing_is_independent_of_chunk_boundaries(
+        (packets, chunk_sizes) in any_version().prop_flat_map(|version| (
+            prop::collection::vec(any_packet(version).prop_map(move |packet| encode_to_vec(version, &packet)), 1..6),
             prop::collection::vec(1..40_usize, 1..10),
         )),
     ) {
         let stream = packets.concat();
-        let at_once = split_in_pieces(&stream, &[stream.len()]);
-        prop_assert_eq!(at_once.len(), packets.len());
-        for ((first, body), packet) in at_once.iter().zip(&packets) {
-            prop_assert_eq!(*first, packet[0]);
+        let single_chunk_frames = split_in_chunks(&stream, &[stream.len()]);
+        prop_assert_eq!(single_chunk_frames.len(), packets.len());
+        for ((first_byte, body), packet) in single_chunk_frames.iter().zip(&packets) {
+            prop_assert_eq!(*first_byte, packet[0]);
             prop_assert!(packet.ends_with(body));
         }
-        prop_assert_eq!(&split_in_pieces(&stream, &pieces), &at_once);
-        prop_assert_eq!(&split_in_pieces(&stream, &[1]), &at_once);
+        prop_assert_eq!(&split_in_chunks(&stream, &chunk_sizes), &single_chunk_frames);
+        prop_assert_eq!(&split_in_chunks(&stream, &[1]), &single_chunk_frames);
     }
 }

@@ -1,32 +1,35 @@
-//! The codec against the standards. Most of it are tables of bytes: what they mean, or
-//! exactly why they are refused.
+//! Conformance tests for the MQTT 3.1, 3.1.1 and 5 codec, and their shared helpers.
 //!
-//! Bytes are written close to the standard's own tables: hexadecimal digits, `'text'`
-//! as it is, `[text]` with its 16-bit length before it, and `(bytes)` with their length
-//! before them as a variable byte integer.
+//! Most submodules test one packet type with tables of bytes and the expected packet or error.
+//! `frame`, `fixed_header`, `properties` and `size_limit` cover rules common to all packets.
+//! `roundtrip` has property tests built on the generators in `arbitrary`, and the `mqttbytes_*`
+//! modules compare the codec with the `mqttbytes` crate.
+//!
+//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
+//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod acknowledgement;
-mod agreement_v3;
-mod agreement_v5;
 pub(crate) mod arbitrary;
 mod auth;
 mod connack;
 mod connect;
-mod connect_refused;
+mod connect_invalid;
 mod disconnect;
 mod error;
 mod fixed_header;
 mod frame;
-mod laws;
 mod mqttbytes_defects;
+mod mqttbytes_v3;
+mod mqttbytes_v5;
 mod properties;
 mod publish;
 mod publish_head;
+mod roundtrip;
+mod size_limit;
 mod suback;
 mod subscribe;
-mod within;
 
 use super::frame::{Split, split};
 use super::{DecodeError, decode, encode};
@@ -34,46 +37,47 @@ use crate::packet::Packet;
 use crate::packet_id::PacketId;
 use crate::version::Version;
 
-const ALL: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
-const OF_3: [Version; 2] = [Version::V3_1, Version::V3_1_1];
+const ALL_VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
+const V3_VERSIONS: [Version; 2] = [Version::V3_1, Version::V3_1_1];
 
-/// What the notation stands for.
-fn bytes(notation: &str) -> Vec<u8> {
-    let mut open = vec![Vec::new()];
-    let mut rest = notation.chars();
-    while let Some(character) = rest.next() {
-        let text_until = |end, rest: &mut std::str::Chars<'_>| -> String {
-            rest.by_ref().take_while(|next| *next != end).collect()
+/// Converts the hex notation described in the module documentation to bytes.
+fn parse_hex(notation: &str) -> Vec<u8> {
+    // One buffer for the whole input, plus one for each unclosed parenthesis.
+    let mut groups = vec![Vec::new()];
+    let mut chars = notation.chars();
+    while let Some(character) = chars.next() {
+        let text_until = |end, chars: &mut std::str::Chars<'_>| -> String {
+            chars.by_ref().take_while(|next| *next != end).collect()
         };
-        let into = open.last_mut().unwrap();
+        let current = groups.last_mut().unwrap();
         match character {
             ' ' => {}
-            '\'' => into.extend_from_slice(text_until('\'', &mut rest).as_bytes()),
+            '\'' => current.extend_from_slice(text_until('\'', &mut chars).as_bytes()),
             '[' => {
-                let text = text_until(']', &mut rest);
-                into.extend_from_slice(&u16::try_from(text.len()).unwrap().to_be_bytes());
-                into.extend_from_slice(text.as_bytes());
+                let text = text_until(']', &mut chars);
+                current.extend_from_slice(&u16::try_from(text.len()).unwrap().to_be_bytes());
+                current.extend_from_slice(text.as_bytes());
             }
-            '(' => open.push(Vec::new()),
+            '(' => groups.push(Vec::new()),
             ')' => {
-                let inner = open.pop().unwrap();
-                let into = open.last_mut().unwrap();
-                into.extend_from_slice(&variable(inner.len()));
-                into.extend_from_slice(&inner);
+                let inner = groups.pop().unwrap();
+                let current = groups.last_mut().unwrap();
+                current.extend_from_slice(&encode_varint(inner.len()));
+                current.extend_from_slice(&inner);
             }
-            high => {
-                let low = rest.next().unwrap();
-                let byte = high.to_digit(16).unwrap() << 4 | low.to_digit(16).unwrap();
-                into.push(u8::try_from(byte).unwrap());
+            high_digit => {
+                let low_digit = chars.next().unwrap();
+                let byte = high_digit.to_digit(16).unwrap() << 4 | low_digit.to_digit(16).unwrap();
+                current.push(u8::try_from(byte).unwrap());
             }
         }
     }
-    assert_eq!(open.len(), 1, "a bracket is not closed in {notation}");
-    open.remove(0)
+    assert_eq!(groups.len(), 1, "unclosed parenthesis in {notation}");
+    groups.remove(0)
 }
 
-/// Apart from the codec's own way, on purpose.
-fn variable(mut value: usize) -> Vec<u8> {
+/// Encodes a variable byte integer. Deliberately independent of the codec under test.
+fn encode_varint(mut value: usize) -> Vec<u8> {
     let mut out = Vec::new();
     while value >= 128 {
         out.push(128 + u8::try_from(value % 128).unwrap());
@@ -83,15 +87,18 @@ fn variable(mut value: usize) -> Vec<u8> {
     out
 }
 
-/// Decodes bytes that are exactly one packet.
+/// Decodes `bytes`, which must hold exactly one packet.
 fn decode_one(version: Version, bytes: &[u8]) -> Result<Packet<'_>, DecodeError> {
     match split(bytes, usize::MAX)? {
-        Split::Whole { frame, bytes: all } if all == bytes.len() => decode(version, frame),
-        other => panic!("{bytes:02x?} are not one packet: {other:?}"),
+        Split::Complete {
+            frame,
+            bytes: frame_len,
+        } if frame_len == bytes.len() => decode(version, frame),
+        other => panic!("{bytes:02x?} is not exactly one packet: {other:?}"),
     }
 }
 
-fn encoded(version: Version, packet: &Packet<'_>) -> Vec<u8> {
+fn encode_to_vec(version: Version, packet: &Packet<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     encode(version, packet, &mut out);
     out
@@ -101,33 +108,39 @@ fn id(number: u16) -> PacketId {
     PacketId::new(number).unwrap()
 }
 
-/// These bytes are that packet, and the packet is these bytes.
+/// Asserts that `notation` decodes to `packet` and that `packet` encodes to the same bytes.
 #[track_caller]
-fn same(version: Version, notation: &str, packet: &Packet<'_>) {
-    reads_as(version, notation, packet);
-    assert_eq!(encoded(version, packet), bytes(notation), "as encoded");
+fn assert_round_trip(version: Version, notation: &str, packet: &Packet<'_>) {
+    assert_decodes_to(version, notation, packet);
+    assert_eq!(
+        encode_to_vec(version, packet),
+        parse_hex(notation),
+        "encoded bytes differ"
+    );
 }
 
-/// These bytes are that packet, which has a shorter or another form too.
+/// Asserts only that `notation` decodes to `packet`, for valid forms that the encoder does not
+/// produce.
 #[track_caller]
-fn reads_as(version: Version, notation: &str, packet: &Packet<'_>) {
-    let bytes = bytes(notation);
+fn assert_decodes_to(version: Version, notation: &str, packet: &Packet<'_>) {
+    let bytes = parse_hex(notation);
     let decoded = decode_one(version, &bytes);
     assert_eq!(decoded.as_ref(), Ok(packet), "{version}: {notation}");
 }
 
+/// Asserts that decoding `notation` fails with the `expected` error.
 #[track_caller]
-fn refused(version: Version, notation: &str, why: impl Into<DecodeError>) {
-    let bytes = bytes(notation);
+fn assert_rejected(version: Version, notation: &str, expected: impl Into<DecodeError>) {
+    let bytes = parse_hex(notation);
     let decoded = decode_one(version, &bytes);
-    assert_eq!(decoded, Err(why.into()), "{version}: {notation}");
+    assert_eq!(decoded, Err(expected.into()), "{version}: {notation}");
 }
 
 #[test]
-fn the_notation_stands_for_the_bytes_that_it_seems_to() {
-    assert_eq!(bytes("01 fF 'a b' [ü] (02 (03))"), {
+fn hex_notation_parses_to_expected_bytes() {
+    assert_eq!(parse_hex("01 fF 'a b' [ü] (02 (03))"), {
         [1, 0xff, b'a', b' ', b'b', 0, 2, 0xc3, 0xbc, 3, 2, 1, 3]
     });
     let long = format!("('{}')", "x".repeat(200));
-    assert_eq!(&bytes(&long)[..3], [0xc8, 0x01, b'x']);
+    assert_eq!(&parse_hex(&long)[..3], [0xc8, 0x01, b'x']);
 }

@@ -1,11 +1,16 @@
-//! Table 2-4 of the standard: which property stands in which packet, and how often.
+//! Codec tests for MQTT 5 properties (Table 2-4 of the standard): which packets may carry each
+//! property, how often, and with which values.
+//!
+//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
+//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
 
-use super::{bytes, decode_one, refused, variable};
+use super::{assert_rejected, decode_one, encode_varint, parse_hex};
 use crate::codec::{DecodeError, Malformed};
 use crate::version::Version::V5;
 
-/// Every packet with properties; `$` is where they stand.
-const CARRIERS: [(&str, &str); 15] = [
+/// The name and template of everything that can carry properties; `$` marks where to insert them.
+/// The second CONNECT has an Authentication Method (0x15), which Authentication Data requires.
+const PACKET_TEMPLATES: [(&str, &str); 15] = [
     ("CONNECT", "10 ([MQTT] 05 02 0000 ($) [c])"),
     ("WILL", "10 ([MQTT] 05 06 0000 () [c] ($) [w] [])"),
     ("CONNACK", "20 (00 00 ($))"),
@@ -23,7 +28,7 @@ const CARRIERS: [(&str, &str); 15] = [
     ("CONNECT", "10 ([MQTT] 05 02 0000 (15 [m] $) [c])"),
 ];
 
-/// Each property with a value, and where the standard has it.
+/// For each property: its identifier, a valid value in hex notation, and the packets that allow it.
 const PROPERTIES: [(u8, &str, &[&str]); 27] = [
     (0x01, "01", &["PUBLISH", "WILL"]),
     (0x02, "00000001", &["PUBLISH", "WILL"]),
@@ -87,149 +92,163 @@ const PROPERTIES: [(u8, &str, &[&str]); 27] = [
     (0x2a, "01", &["CONNACK"]),
 ];
 
-/// The carriers in which the property does not meet a method that is there already.
-fn carriers(id: u8) -> impl Iterator<Item = (&'static str, String)> {
-    let method_alone = |notation: &str| notation.replace("15 [m] $", "$");
-    CARRIERS.into_iter().filter_map(move |(name, notation)| {
-        let with_method = notation.contains("15 [m]");
-        match (name, id) {
-            ("CONNECT", 0x16) if !with_method => None,
-            (_, 0x15) => Some((name, method_alone(notation))),
-            _ => Some((name, notation.to_owned())),
-        }
-    })
+/// The templates in which to test property `id`. Authentication Method (0x15) is removed from them
+/// if it is the property under test. For Authentication Data (0x16), the CONNECT without a method
+/// is skipped.
+fn templates_for(id: u8) -> impl Iterator<Item = (&'static str, String)> {
+    let remove_auth_method = |notation: &str| notation.replace("15 [m] $", "$");
+    PACKET_TEMPLATES
+        .into_iter()
+        .filter_map(move |(name, notation)| {
+            let has_auth_method = notation.contains("15 [m]");
+            match (name, id) {
+                ("CONNECT", 0x16) if !has_auth_method => None,
+                (_, 0x15) => Some((name, remove_auth_method(notation))),
+                _ => Some((name, notation.to_owned())),
+            }
+        })
 }
 
-fn put(into: &str, properties: &str) -> String {
-    into.replace('$', properties)
+fn fill_template(template: &str, properties: &str) -> String {
+    template.replace('$', properties)
 }
 
 #[test]
-fn a_property_stands_where_the_table_has_it_and_nowhere_else() {
-    for (id, value, places) in PROPERTIES {
-        for (name, carrier) in carriers(id) {
-            let notation = put(&carrier, &format!("{id:02x} {value}"));
-            match places.contains(&name) {
+fn property_is_accepted_only_in_allowed_packets() {
+    for (id, value, allowed_in) in PROPERTIES {
+        for (name, template) in templates_for(id) {
+            let notation = fill_template(&template, &format!("{id:02x} {value}"));
+            match allowed_in.contains(&name) {
                 true => {
-                    let bytes = bytes(&notation);
+                    let bytes = parse_hex(&notation);
                     let decoded = decode_one(V5, &bytes);
                     assert!(decoded.is_ok(), "{id:02x} in {name}: {decoded:?}");
                 }
-                false => refused(V5, &notation, DecodeError::MisplacedProperty { id }),
+                false => assert_rejected(V5, &notation, DecodeError::MisplacedProperty { id }),
             }
         }
     }
 }
 
 #[test]
-fn a_property_stands_once_but_for_two_that_may_repeat() {
-    for (id, value, places) in PROPERTIES {
-        for (name, carrier) in carriers(id) {
-            if !places.contains(&name) {
+fn only_user_property_and_subscription_id_may_repeat() {
+    for (id, value, allowed_in) in PROPERTIES {
+        for (name, template) in templates_for(id) {
+            if !allowed_in.contains(&name) {
                 continue;
             }
-            // Another one between them, and the same value: it is one too many.
-            let one = format!("{id:02x} {value}");
-            let notation = put(&carrier, &format!("{one} 26 [k] [v] {one}"));
+            // A repeat is a duplicate even with the same value and another property in between.
+            let property = format!("{id:02x} {value}");
+            let notation = fill_template(&template, &format!("{property} 26 [k] [v] {property}"));
             if id == 0x26 || (id, name) == (0x0b, "PUBLISH") {
-                assert!(decode_one(V5, &bytes(&notation)).is_ok(), "{notation}");
+                assert!(decode_one(V5, &parse_hex(&notation)).is_ok(), "{notation}");
             } else {
-                refused(V5, &notation, DecodeError::DuplicateProperty { id });
+                assert_rejected(V5, &notation, DecodeError::DuplicateProperty { id });
             }
         }
     }
 }
 
 #[test]
-fn numbers_that_no_property_has_are_refused_everywhere() {
+fn unknown_property_ids_are_rejected() {
     for id in 0..=255_u8 {
-        if PROPERTIES.iter().any(|(known, ..)| *known == id) {
+        if PROPERTIES.iter().any(|(known_id, ..)| *known_id == id) {
             continue;
         }
-        let number: String = variable(id.into())
+        let id_hex: String = encode_varint(id.into())
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        for (_, carrier) in CARRIERS {
-            let notation = put(carrier, &format!("{number} 00000000"));
-            refused(V5, &notation, Malformed::UnknownProperty);
+        for (_, template) in PACKET_TEMPLATES {
+            let notation = fill_template(template, &format!("{id_hex} 00000000"));
+            assert_rejected(V5, &notation, Malformed::UnknownProperty);
         }
     }
-    for (_, carrier) in CARRIERS {
-        refused(V5, &put(carrier, "8102"), Malformed::UnknownProperty);
-        // 0x26, and 0x126, which ends in the same byte.
-        refused(
+    for (_, template) in PACKET_TEMPLATES {
+        assert_rejected(
             V5,
-            &put(carrier, "a602 [k] [v]"),
+            &fill_template(template, "8102"),
             Malformed::UnknownProperty,
         );
-        refused(
+        // Identifiers that could be mistaken for 0x26: 0x126, and a non-minimal encoding of 0x26.
+        assert_rejected(
             V5,
-            &put(carrier, "a600 [k] [v]"),
+            &fill_template(template, "a602 [k] [v]"),
+            Malformed::UnknownProperty,
+        );
+        assert_rejected(
+            V5,
+            &fill_template(template, "a600 [k] [v]"),
             Malformed::VariableInteger,
         );
-        refused(V5, &put(carrier, "ffffffff7f"), Malformed::VariableInteger);
+        assert_rejected(
+            V5,
+            &fill_template(template, "ffffffff7f"),
+            Malformed::VariableInteger,
+        );
     }
 }
 
 #[test]
-fn a_value_ends_within_the_properties() {
-    for (id, value, places) in PROPERTIES {
-        let value = bytes(value);
-        for (name, carrier) in carriers(id) {
-            if !places.contains(&name) {
+fn truncated_property_value_is_rejected() {
+    for (id, value, allowed_in) in PROPERTIES {
+        let value = parse_hex(value);
+        for (name, template) in templates_for(id) {
+            if !allowed_in.contains(&name) {
                 continue;
             }
             for end in 0..value.len() {
-                let cut: String = value[..end]
+                let truncated: String = value[..end]
                     .iter()
-                    .map(|one| format!("{one:02x}"))
+                    .map(|byte| format!("{byte:02x}"))
                     .collect();
-                let notation = put(&carrier, &format!("{id:02x} {cut}"));
-                refused(V5, &notation, Malformed::Short);
+                let notation = fill_template(&template, &format!("{id:02x} {truncated}"));
+                assert_rejected(V5, &notation, Malformed::Truncated);
             }
         }
     }
 }
 
 #[test]
-fn values_that_a_property_must_not_have() {
-    let places = |id: u8| {
+fn out_of_range_property_values_are_rejected() {
+    let allowed_in = |id: u8| {
         PROPERTIES
             .iter()
-            .find(|(known, ..)| *known == id)
+            .find(|(known_id, ..)| *known_id == id)
             .unwrap()
             .2
     };
-    let flags = [0x01, 0x17, 0x19, 0x24, 0x25, 0x28, 0x29, 0x2a];
-    let flags = flags
+    let boolean_ids = [0x01, 0x17, 0x19, 0x24, 0x25, 0x28, 0x29, 0x2a];
+    let invalid_booleans = boolean_ids
         .iter()
         .flat_map(|id| [(*id, "02", 2), (*id, "ff", 255)]);
-    let zeros = [(0x0b, "00", 0), (0x21, "0000", 0), (0x27, "00000000", 0)];
-    for (id, bytes, value) in flags.chain(zeros) {
-        for (name, carrier) in carriers(id) {
-            if places(id).contains(&name) {
-                let notation = put(&carrier, &format!("{id:02x} {bytes}"));
-                refused(V5, &notation, DecodeError::PropertyValue { id, value });
+    let invalid_zeros = [(0x0b, "00", 0), (0x21, "0000", 0), (0x27, "00000000", 0)];
+    for (id, value_hex, value) in invalid_booleans.chain(invalid_zeros) {
+        for (name, template) in templates_for(id) {
+            if allowed_in(id).contains(&name) {
+                let notation = fill_template(&template, &format!("{id:02x} {value_hex}"));
+                assert_rejected(V5, &notation, DecodeError::PropertyValue { id, value });
             }
         }
     }
 }
 
 #[test]
-fn the_length_of_properties_is_there_and_right() {
-    for (name, carrier) in CARRIERS {
-        let too_long = carrier
+fn property_length_is_validated() {
+    for (name, template) in PACKET_TEMPLATES {
+        let too_long = template
             .replace("($)", "ffff7f")
             .replace("(15 [m] $)", "ffff7f");
-        refused(V5, &too_long, Malformed::Short);
-        let two_forms = carrier.replace("($)", "8000").replace("(15 [m] $)", "8000");
-        refused(V5, &two_forms, Malformed::VariableInteger);
-        let five_bytes = carrier
+        assert_rejected(V5, &too_long, Malformed::Truncated);
+        let non_minimal = template
+            .replace("($)", "8000")
+            .replace("(15 [m] $)", "8000");
+        assert_rejected(V5, &non_minimal, Malformed::VariableInteger);
+        let five_bytes = template
             .replace("($)", "8080808001")
             .replace("(15 [m] $)", "8080808001");
-        refused(V5, &five_bytes, Malformed::VariableInteger);
-        let none = put(carrier, "");
-        assert!(decode_one(V5, &bytes(&none)).is_ok(), "{name}");
+        assert_rejected(V5, &five_bytes, Malformed::VariableInteger);
+        let no_properties = fill_template(template, "");
+        assert!(decode_one(V5, &parse_hex(&no_properties)).is_ok(), "{name}");
     }
 }

@@ -1,17 +1,19 @@
-//! The head that is written without its payload is the one of the whole packet.
+//! Tests that `PublishHead`, which encodes everything in a PUBLISH before the payload, produces the
+//! same bytes as the general packet encoder.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
 use quorate_model::retained::QoS;
 
-use super::{ALL, encoded, id};
+use super::{ALL_VERSIONS, encode_to_vec, id};
 use crate::codec::{PublishHead, SubscriptionIds, UserProperties, write_properties};
 use crate::packet::{Packet, Publish, PublishProperties};
 use crate::version::Version;
 
-/// Writes it both ways.
+/// Asserts that the head followed by the payload equals the fully encoded packet, and that writing
+/// the head appends to the buffer.
 #[track_caller]
-fn compare(version: Version, publish: Publish<'_>) {
+fn assert_head_matches_encoder(version: Version, publish: Publish<'_>) {
     let ids: Vec<NonZeroU32> = publish.subscription_ids.iter().collect();
     let mut properties = Vec::new();
     write_properties(&publish.properties, &mut properties);
@@ -31,57 +33,56 @@ fn compare(version: Version, publish: Publish<'_>) {
     let mut out = b"before".to_vec();
     head.write(&mut out);
     out.extend_from_slice(publish.payload);
-    let whole = encoded(version, &Packet::Publish(publish));
-    assert_eq!(out.strip_prefix(b"before"), Some(&whole[..]));
-    assert_eq!(head.packet_bytes(), whole.len());
+    let expected = encode_to_vec(version, &Packet::Publish(publish));
+    assert_eq!(out.strip_prefix(b"before"), Some(&expected[..]));
+    assert_eq!(head.packet_bytes(), expected.len());
 }
 
-fn each_properties(mut see: impl FnMut(PublishProperties<'_>)) {
-    let mut block = Vec::new();
-    let long = "v".repeat(200);
+fn for_each_property_set(mut visit: impl FnMut(PublishProperties<'_>)) {
+    let mut buffer = Vec::new();
+    let long_value = "v".repeat(200);
     for expiry_s in [None, Some(0), Some(u32::MAX)] {
         for correlation_data in [None, Some(&b"\0\xff"[..])] {
-            for pairs in [vec![], vec![("k", ""), ("k", long.as_str())]] {
-                see(PublishProperties {
-                    payload_is_text: expiry_s.map(|seconds| seconds == 0),
+            for pairs in [vec![], vec![("k", ""), ("k", long_value.as_str())]] {
+                visit(PublishProperties {
+                    payload_is_utf8: expiry_s.map(|seconds| seconds == 0),
                     expiry_s,
                     content_type: correlation_data.map(|_| "t"),
                     response_topic: correlation_data.map(|_| "r"),
                     correlation_data,
-                    user_properties: UserProperties::build(pairs, &mut block),
+                    user_properties: UserProperties::build(pairs, &mut buffer),
                 });
             }
         }
     }
 }
 
-fn each_flags(mut see: impl FnMut(bool, QoS, bool)) {
+/// Calls `visit` with every valid combination of DUP, QoS and RETAIN.
+fn for_each_flag_set(mut visit: impl FnMut(bool, QoS, bool)) {
     for retain in [false, true] {
-        see(false, QoS::AtMostOnce, retain);
+        visit(false, QoS::AtMostOnce, retain);
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            see(false, qos, retain);
-            see(true, qos, retain);
+            visit(false, qos, retain);
+            visit(true, qos, retain);
         }
     }
 }
 
 #[test]
-fn a_head_is_what_encode_writes_for_all_combinations() {
+fn head_matches_encoder_for_all_field_combinations() {
     let payload = vec![7; 20_000];
-    let mut block = Vec::new();
-    let mut compared = 0;
-    for version in ALL {
-        each_flags(|duplicate, qos, retain| {
+    let mut buffer = Vec::new();
+    let mut case_count = 0;
+    for version in ALL_VERSIONS {
+        for_each_flag_set(|duplicate, qos, retain| {
             for topic_alias in [None, NonZeroU16::new(1)] {
-                for numbers in [&[][..], &[1], &[127, 128, 16_384, 268_435_455]] {
-                    let numbers = numbers
-                        .iter()
-                        .map(|number| NonZeroU32::new(*number).unwrap());
-                    let subscription_ids = SubscriptionIds::build(numbers, &mut block);
-                    each_properties(|properties| {
+                for ids in [&[][..], &[1], &[127, 128, 16_384, 268_435_455]] {
+                    let ids = ids.iter().map(|number| NonZeroU32::new(*number).unwrap());
+                    let subscription_ids = SubscriptionIds::build(ids, &mut buffer);
+                    for_each_property_set(|properties| {
                         for payload_bytes in [0, 16, 200, 20_000] {
-                            compared += 1;
-                            compare(
+                            case_count += 1;
+                            assert_head_matches_encoder(
                                 version,
                                 Publish {
                                     duplicate,
@@ -101,20 +102,20 @@ fn a_head_is_what_encode_writes_for_all_combinations() {
             }
         });
     }
-    assert_eq!(compared, 3 * 10 * 2 * 3 * 12 * 4);
+    assert_eq!(case_count, 3 * 10 * 2 * 3 * 12 * 4);
 }
 
 #[test]
-fn a_head_is_what_encode_writes_around_every_step_of_the_length() {
+fn head_matches_encoder_at_remaining_length_boundaries() {
     let payload = vec![7; 2_097_160];
-    for version in ALL {
-        for step in [128, 16_384, 2_097_152] {
-            for payload_bytes in step - 8..step + 2 {
-                compare(
+    for version in ALL_VERSIONS {
+        for boundary in [128, 16_384, 2_097_152] {
+            for payload_bytes in boundary - 8..boundary + 2 {
+                assert_head_matches_encoder(
                     version,
                     Publish {
                         payload: &payload[..payload_bytes],
-                        ..super::publish::message("a", b"")
+                        ..super::publish::qos0_publish("a", b"")
                     },
                 );
             }
@@ -124,7 +125,7 @@ fn a_head_is_what_encode_writes_around_every_step_of_the_length() {
 
 #[test]
 #[should_panic = "268435456 bytes"]
-fn a_packet_longer_than_any_can_be_is_a_bug() {
+fn exceeding_max_remaining_length_panics() {
     let head = PublishHead {
         version: Version::V3_1_1,
         duplicate: false,

@@ -1,4 +1,9 @@
-//! PUBACKs and PUBRECs leave in publish order, whatever the order of the verdicts.
+//! Tests that PUBACKs and PUBRECs are sent in the order of the client's publishes, whatever the
+//! order in which the broker accepts or rejects them.
+//!
+//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
+//! is none. `inbound a q1 #2` means that a QoS 1 PUBLISH on topic `a` with packet ID 2 was passed
+//! to the broker.
 
 use std::num::NonZeroU16;
 
@@ -10,17 +15,17 @@ use crate::reason::ReasonCode;
 proptest! {
     #[test]
     fn acks_follow_publish_order(
-        levels in prop::collection::vec(1..3_usize, 8),
-        verdicts in Just((1..=8).collect::<Vec<u16>>()).prop_shuffle(),
+        qos_levels in prop::collection::vec(1..3_usize, 8),
+        accept_order in Just((1..=8).collect::<Vec<u16>>()).prop_shuffle(),
     ) {
         for mut client in [v3().open(), v5().open()] {
             let mut expected = Vec::new();
-            for (id, qos) in (1..).zip(&levels) {
+            for (id, qos) in (1..).zip(&qos_levels) {
                 client.publish("a", *qos, id);
-                let kind = if *qos == 1 { "PUBACK" } else { "PUBREC" };
-                expected.push(format!("{kind} #{id}"));
+                let ack_name = if *qos == 1 { "PUBACK" } else { "PUBREC" };
+                expected.push(format!("{ack_name} #{id}"));
             }
-            let sent = verdicts.iter().map(|id| client.accept(*id));
+            let sent = accept_order.iter().map(|id| client.accept_publish(*id));
             let sent: Vec<_> = sent.filter(|line| !line.is_empty()).collect();
             prop_assert_eq!(sent.join("; "), expected.join("; "));
         }
@@ -32,15 +37,15 @@ fn error_acks_keep_their_position() {
     let mut client = v5().open();
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);
-    assert_eq!(client.refuse(2, ReasonCode::QuotaExceeded), "");
+    assert_eq!(client.reject_publish(2, ReasonCode::QuotaExceeded), "");
     let sent = client.publish_with(|packet| {
         *packet = publish("a", 1, 3);
-        packet.properties.payload_is_text = Some(true);
+        packet.properties.payload_is_utf8 = Some(true);
         packet.payload = b"\xff";
     });
     assert_eq!(sent, "");
     assert_eq!(
-        client.accept(1),
+        client.accept_publish(1),
         "PUBACK #1; PUBREC #2 (quota exceeded); PUBACK #3 (payload format invalid)"
     );
 }
@@ -50,14 +55,14 @@ fn retransmissions_are_acked_in_the_order_of_the_new_connection() {
     let mut client = v5().open();
     client.publish("a", 2, 1);
     client.publish("a", 2, 2);
-    assert_eq!(client.accept(2), "");
+    assert_eq!(client.accept_publish(2), "");
     client.close();
     client.reconnect();
     client.publish("a", 1, 3);
     assert_eq!(client.publish("a", 2, 1), "");
     assert_eq!(client.publish("a", 2, 2), "");
-    assert_eq!(client.accept(1), "");
-    assert_eq!(client.accept(3), "PUBACK #3; PUBREC #1; PUBREC #2");
+    assert_eq!(client.accept_publish(1), "");
+    assert_eq!(client.accept_publish(3), "PUBACK #3; PUBREC #1; PUBREC #2");
 }
 
 #[test]
@@ -65,21 +70,24 @@ fn unsent_error_pubrec_does_not_cause_a_second_delivery() {
     let mut client = v5().open();
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);
-    assert_eq!(client.not_kept(2), "");
+    assert_eq!(client.report_not_stored(2), "");
     client.close();
     client.reconnect();
-    assert_eq!(client.publish("a", 2, 2), "arrives again a q2 #2");
+    assert_eq!(
+        client.publish("a", 2, 2),
+        "inbound (already delivered) a q2 #2"
+    );
 }
 
 #[test]
 fn buffered_puback_counts_against_receive_maximum() {
     let maximum = NonZeroU16::new(2).unwrap();
     let mut client = v5()
-        .limits(|limits| limits.receive_maximum = maximum)
+        .with_limits(|limits| limits.receive_maximum = maximum)
         .open();
     client.publish("a", 1, 1);
     client.publish("a", 1, 2);
-    client.accept(2);
+    client.accept_publish(2);
     assert!(
         client
             .publish("a", 1, 3)
@@ -94,28 +102,28 @@ fn order_survives_sequence_wraparound() {
         for id in 1..=3 {
             client.publish("a", 1, id);
         }
-        assert_eq!(client.accept(3), "");
-        assert_eq!(client.accept(1), "PUBACK #1");
-        assert_eq!(client.accept(2), "PUBACK #2; PUBACK #3");
+        assert_eq!(client.accept_publish(3), "");
+        assert_eq!(client.accept_publish(1), "PUBACK #1");
+        assert_eq!(client.accept_publish(2), "PUBACK #2; PUBACK #3");
     }
 }
 
 #[test]
-fn refusal_is_reported_only_once_it_is_sent() {
+fn rejection_is_reported_only_once_it_is_sent() {
     let mut client = v5().open();
-    client.session.as_mut().unwrap().keep(&[], &[]);
+    client.session.as_mut().unwrap().make_persistent(&[], &[]);
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);
-    client.refuse(2, ReasonCode::QuotaExceeded);
+    client.reject_publish(2, ReasonCode::QuotaExceeded);
     assert!(
         client
             .session
             .as_mut()
             .unwrap()
-            .take_sent_refusals()
+            .take_sent_rejections()
             .is_empty()
     );
-    client.accept(1);
-    let refused = client.session.as_mut().unwrap().take_sent_refusals();
-    assert!(refused.iter().map(|id| id.get()).eq([2]));
+    client.accept_publish(1);
+    let rejected_ids = client.session.as_mut().unwrap().take_sent_rejections();
+    assert!(rejected_ids.iter().map(|id| id.get()).eq([2]));
 }

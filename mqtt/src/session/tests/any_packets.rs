@@ -1,6 +1,6 @@
-//! A client that sends any packets at all, those of a server too, in any state and
-//! between all that the broker does: the session stays valid and says nothing that its
-//! client could not read. What it owes to whom is checked in `laws`.
+//! Property test with a misbehaving client that sends arbitrary packets, including server-only
+//! ones, interleaved with broker events. The session must keep its internal invariants and send
+//! only packets that the client can decode. Delivery guarantees are checked in `invariants`.
 
 use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
 
@@ -13,15 +13,16 @@ use crate::codec::tests::arbitrary::{any_packet, any_version};
 use crate::codec::{PublishHead, decode, encode_within};
 use crate::limits::Limits;
 use crate::message::{MessageMeta, MessageRef, SessionNumber};
-use crate::moment::MonotonicTime;
 use crate::packet::{Connect, Packet};
 use crate::reason::ReasonCode;
 use crate::session::{
     Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupNumber, Input,
     Outbox, Output, Session,
 };
+use crate::time::MonotonicTime;
 use crate::version::Version;
 
+/// One randomly generated action of the client, the broker or the clock.
 #[derive(Clone, Debug)]
 enum Step {
     Packet(Box<Packet<'static>>),
@@ -31,31 +32,35 @@ enum Step {
         subscription_id: u32,
         is_shared: bool,
     },
-    Decide {
-        at: usize,
+    /// The broker reports the result of the pending inbound publish selected by `index`.
+    PublishResult {
+        index: usize,
         reason: ReasonCode,
-        is_not_kept: bool,
+        /// For an error: the message was delivered but could not be stored.
+        is_not_stored: bool,
     },
-    Room(usize),
-    Wait(u64),
-    Farewell,
+    /// Sets how many more messages the outbox accepts.
+    SetCapacity(usize),
+    WaitMs(u64),
+    ServerDisconnect,
     Close,
-    Connect(Wish),
+    Connect(ConnectOptions),
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Wish {
+struct ConnectOptions {
     keep_alive_s: u16,
     session_expiry_s: u32,
     maximum_packet_size: Option<NonZeroU32>,
-    authenticates: bool,
+    has_auth_method: bool,
 }
 
-/// Those of the packets that answer something, with ids that are in use.
-fn answer() -> impl Strategy<Value = Packet<'static>> {
+/// Generates a PUBACK, PUBREC, PUBREL or PUBCOMP with a low packet ID, which is likely to be in
+/// use.
+fn any_ack() -> impl Strategy<Value = Packet<'static>> {
     let reasons = vec![ReasonCode::Success, ReasonCode::UnspecifiedError];
-    let parts = (0..4, 1..6_u16, prop::sample::select(reasons));
-    parts.prop_map(|(kind, id, reason)| match kind {
+    let fields = (0..4, 1..6_u16, prop::sample::select(reasons));
+    fields.prop_map(|(kind, id, reason)| match kind {
         0 => Packet::PubAck(ack(id, reason)),
         1 => Packet::PubRec(ack(id, reason)),
         2 => Packet::PubRel(ack(id, ReasonCode::Success)),
@@ -84,104 +89,114 @@ fn step(version: Version) -> impl Strategy<Value = Step> {
                 is_shared,
             },
         );
-    let decision = (
+    let publish_result = (
         any::<usize>(),
         prop::sample::select(reasons.to_vec()),
         any::<bool>(),
     );
-    let decision = decision.prop_map(|(at, reason, is_not_kept)| Step::Decide {
-        at,
-        reason,
-        is_not_kept,
-    });
+    let publish_result =
+        publish_result.prop_map(|(index, reason, is_not_stored)| Step::PublishResult {
+            index,
+            reason,
+            is_not_stored,
+        });
     prop_oneof![
         12 => any_packet(version).prop_map(Box::new).prop_map(Step::Packet),
-        8 => answer().prop_map(Box::new).prop_map(Step::Packet),
+        8 => any_ack().prop_map(Box::new).prop_map(Step::Packet),
         8 => delivery,
-        3 => decision,
-        2 => prop_oneof![Just(0_usize), 1..4_usize, Just(usize::MAX)].prop_map(Step::Room),
-        2 => prop_oneof![0..2_000_u64, 0..70_000_u64].prop_map(Step::Wait),
-        1 => Just(Step::Farewell),
+        3 => publish_result,
+        2 => prop_oneof![Just(0_usize), 1..4_usize, Just(usize::MAX)].prop_map(Step::SetCapacity),
+        2 => prop_oneof![0..2_000_u64, 0..70_000_u64].prop_map(Step::WaitMs),
+        1 => Just(Step::ServerDisconnect),
         1 => Just(Step::Close),
-        8 => wish().prop_map(Step::Connect),
+        8 => connect_options().prop_map(Step::Connect),
     ]
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
-    let parts = (
+fn connect_options() -> impl Strategy<Value = ConnectOptions> {
+    let fields = (
         prop::sample::select(vec![0_u16, 0, 5]),
         prop::sample::select(vec![0_u32, 10, 60]),
         prop::option::of((10..200_u32).prop_map(|bytes| NonZeroU32::MIN.saturating_add(bytes))),
         any::<bool>(),
     );
-    parts.prop_map(
-        |(keep_alive_s, session_expiry_s, maximum_packet_size, authenticates)| Wish {
+    fields.prop_map(
+        |(keep_alive_s, session_expiry_s, maximum_packet_size, has_auth_method)| ConnectOptions {
             keep_alive_s,
             session_expiry_s,
             maximum_packet_size,
-            authenticates,
+            has_auth_method,
         },
     )
 }
 
-/// Reads what the session sends, as its client would.
-struct Wire {
+/// An outbox that decodes every packet, as the client would, and panics on an invalid one.
+struct CheckingOutbox {
     version: Version,
     max_bytes: usize,
-    room: usize,
+    capacity: usize,
     is_open: bool,
 }
 
-impl Wire {
-    fn check(&self, bytes: &[u8]) {
-        assert!(self.is_open, "sent after the end");
-        assert!(bytes.len() <= self.max_bytes, "too large for the client");
-        let Ok(Split::Whole { frame, bytes: used }) = split(bytes, self.max_bytes) else {
-            panic!("no frame: {bytes:02x?}");
+impl CheckingOutbox {
+    fn check_packet(&self, bytes: &[u8]) {
+        assert!(self.is_open, "packet sent after the connection closed");
+        assert!(
+            bytes.len() <= self.max_bytes,
+            "packet exceeds the client's Maximum Packet Size"
+        );
+        let Ok(Split::Complete {
+            frame,
+            bytes: frame_len,
+        }) = split(bytes, self.max_bytes)
+        else {
+            panic!("not a complete frame: {bytes:02x?}");
         };
-        assert_eq!(used, bytes.len());
+        assert_eq!(frame_len, bytes.len());
         let packet = decode(self.version, frame).unwrap();
-        let of_clients = matches!(
+        let is_client_only = matches!(
             packet,
             Packet::Connect(_) | Packet::Subscribe(_) | Packet::Unsubscribe(_) | Packet::PingReq
         );
-        assert!(!of_clients, "{packet:?}");
+        assert!(!is_client_only, "{packet:?}");
     }
 }
 
-impl Outbox for Wire {
+impl Outbox for CheckingOutbox {
     fn has_room(&self) -> bool {
-        self.room > 0
+        self.capacity > 0
     }
 
     fn send(&mut self, packet: &Packet<'_>) {
         let mut bytes = Vec::new();
-        // What does not fit is left out, as by every outbox.
+        // Like a real outbox, drop a packet that exceeds the client's size limit.
         if encode_within(self.version, packet, self.max_bytes, &mut bytes).is_ok() {
-            self.check(&bytes);
+            self.check_packet(&bytes);
         }
     }
 
     fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
-        assert!(self.room > 0);
-        self.room -= 1;
+        assert!(self.capacity > 0);
+        self.capacity -= 1;
         let mut bytes = Vec::new();
         head.write(&mut bytes);
         bytes.extend_from_slice(message.payload);
-        self.check(&bytes);
+        self.check_packet(&bytes);
     }
 }
 
-struct World {
+/// The session under test and its simulated environment.
+struct Fixture {
     version: Version,
     limits: Limits,
     now: MonotonicTime,
     session: Option<Session>,
-    wire: Wire,
-    tickets: Vec<AckToken>,
+    outbox: CheckingOutbox,
+    /// Tokens of inbound publishes that await a result from the broker.
+    ack_tokens: Vec<AckToken>,
 }
 
-impl World {
+impl Fixture {
     fn new(version: Version) -> Self {
         let limits = Limits {
             max_inflight: NonZeroU16::new(4).unwrap(),
@@ -196,13 +211,13 @@ impl World {
             limits,
             now: MonotonicTime::from_millis(1),
             session: None,
-            wire: Wire {
+            outbox: CheckingOutbox {
                 version,
                 max_bytes: usize::MAX,
-                room: usize::MAX,
+                capacity: usize::MAX,
                 is_open: false,
             },
-            tickets: Vec::new(),
+            ack_tokens: Vec::new(),
         }
     }
 
@@ -214,21 +229,21 @@ impl World {
             now: self.now,
             limits: &self.limits,
         };
-        let output = session.handle(context, input, &mut self.wire);
+        let output = session.handle(context, input, &mut self.outbox);
         session.validate();
         assert!(session.queued_messages() <= self.limits.max_queue_messages);
         match output {
-            Output::Publish(arrival) => self.tickets.extend(arrival.ticket),
-            Output::Close(_) | Output::Detached { .. } => self.wire.is_open = false,
+            Output::Publish(inbound) => self.ack_tokens.extend(inbound.ack_token),
+            Output::Close(_) | Output::Detached { .. } => self.outbox.is_open = false,
             Output::Ended { .. } => {
-                self.wire.is_open = false;
+                self.outbox.is_open = false;
                 self.session = None;
             }
             _ => {}
         }
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         match step {
             Step::Packet(packet) => self.handle(Input::Packet(*packet)),
             Step::Deliver {
@@ -238,51 +253,56 @@ impl World {
                 is_shared,
             } => {
                 let expires = expires_ms.map(|millis| self.now.plus_millis(millis));
-                let traits = MessageMeta {
+                let meta = MessageMeta {
                     qos: QOS[qos],
                     retain: false,
                     expires: expires.unwrap_or(MonotonicTime::NEVER),
                     publisher: None,
                 };
                 self.handle(Input::Delivery(Delivery {
-                    message: &MessageRef::new(traits, "a/b", &[], b"payload"),
+                    message: &MessageRef::new(meta, "a/b", &[], b"payload"),
                     qos: QOS[qos],
                     retain: false,
                     subscription_ids: NonZeroU32::new(subscription_id).as_slice(),
                     group: is_shared.then_some(GroupNumber(NonZeroU64::MIN)),
-                    place: None,
-                    loan: None,
-                    is_repeated: false,
+                    log_position: None,
+                    lease: None,
+                    is_redelivery: false,
                 }));
             }
-            Step::Decide {
-                at,
+            Step::PublishResult {
+                index,
                 reason,
-                is_not_kept,
-            } => self.decide(at, reason, is_not_kept),
-            Step::Room(room) => {
-                self.wire.room = room;
-                self.handle(Input::Room);
+                is_not_stored,
+            } => self.complete_publish(index, reason, is_not_stored),
+            Step::SetCapacity(capacity) => {
+                self.outbox.capacity = capacity;
+                self.handle(Input::Writable);
             }
-            Step::Wait(millis) => self.wait(millis),
-            Step::Farewell => {
+            Step::WaitMs(millis) => self.wait(millis),
+            Step::ServerDisconnect => {
                 let reason = ReasonCode::AdministrativeAction;
                 self.handle(Input::Disconnect(DisconnectReason::new(reason)));
             }
             Step::Close => self.close(),
-            Step::Connect(wish) => self.connect(wish),
+            Step::Connect(options) => self.connect(options),
         }
     }
 
-    fn decide(&mut self, at: usize, reason: ReasonCode, is_not_kept: bool) {
-        if self.tickets.is_empty() {
+    fn complete_publish(&mut self, index: usize, reason: ReasonCode, is_not_stored: bool) {
+        if self.ack_tokens.is_empty() {
             return;
         }
-        let ticket = self.tickets.remove(at % self.tickets.len());
+        let token = self.ack_tokens.remove(index % self.ack_tokens.len());
         self.handle(match reason {
-            ReasonCode::Success => Input::Verdict(ticket, Ok(Accepted { is_matched: true })),
-            reason if is_not_kept => Input::NotKept(ticket, reason),
-            reason => Input::Verdict(ticket, Err(reason)),
+            ReasonCode::Success => Input::PublishResult(
+                token,
+                Ok(Accepted {
+                    has_subscribers: true,
+                }),
+            ),
+            reason if is_not_stored => Input::DeliveredNotStored(token, reason),
+            reason => Input::PublishResult(token, Err(reason)),
         });
     }
 
@@ -301,30 +321,30 @@ impl World {
         }
     }
 
-    fn connect(&mut self, wish: Wish) {
+    fn connect(&mut self, options: ConnectOptions) {
         self.close();
         let mut connect = Connect::new(self.version, "c");
-        connect.clean_start = self.session.is_none() && wish.session_expiry_s == 0;
-        connect.keep_alive_s = wish.keep_alive_s;
-        connect.will = Some(will("w", wish.session_expiry_s / 2));
-        if self.version.is_5() {
-            connect.session_expiry_s = Some(wish.session_expiry_s);
-            connect.maximum_packet_size = wish.maximum_packet_size;
-            connect.auth_method = wish.authenticates.then_some("m");
+        connect.clean_start = self.session.is_none() && options.session_expiry_s == 0;
+        connect.keep_alive_s = options.keep_alive_s;
+        connect.will = Some(will("w", options.session_expiry_s / 2));
+        if self.version.is_v5() {
+            connect.session_expiry_s = Some(options.session_expiry_s);
+            connect.maximum_packet_size = options.maximum_packet_size;
+            connect.auth_method = options.has_auth_method.then_some("m");
         }
-        let fresh = || ClientId::new("fresh").unwrap();
-        let opening = ConnectParams::negotiate(&connect, &self.limits, fresh).unwrap();
-        self.wire.max_bytes = opening.terms.max_packet_bytes as usize;
-        self.wire.room = usize::MAX;
-        self.wire.is_open = true;
+        let generate_id = || ClientId::new("fresh").unwrap();
+        let params = ConnectParams::negotiate(&connect, &self.limits, generate_id).unwrap();
+        self.outbox.max_bytes = params.negotiated.max_packet_bytes as usize;
+        self.outbox.capacity = usize::MAX;
+        self.outbox.is_open = true;
         match &mut self.session {
-            Some(session) => drop(session.attach(opening, self.now)),
+            Some(session) => drop(session.attach(params, self.now)),
             None => {
-                self.tickets.clear();
-                self.session = Some(Session::open(opening, SessionNumber(1), self.now));
+                self.ack_tokens.clear();
+                self.session = Some(Session::open(params, SessionNumber(1), self.now));
             }
         }
-        self.handle(Input::Room);
+        self.handle(Input::Writable);
     }
 }
 
@@ -332,16 +352,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn any_packets_leave_a_session_valid(
-        wish in wish(),
+    fn arbitrary_packets_keep_session_valid(
+        options in connect_options(),
         (version, steps) in any_version().prop_flat_map(|version| {
             (Just(version), prop::collection::vec(step(version), 1..100))
         }),
     ) {
-        let mut world = World::new(version);
-        world.connect(wish);
+        let mut fixture = Fixture::new(version);
+        fixture.connect(options);
         for step in steps {
-            world.take(step);
+            fixture.apply(step);
         }
     }
 }

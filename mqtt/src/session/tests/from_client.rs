@@ -1,35 +1,41 @@
-//! What a client sends: messages, aliases, subscriptions, and what it must not.
+//! Tests of how a session validates and handles packets from its client: publishes, topic aliases,
+//! subscriptions, AUTH and protocol violations.
+//!
+//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
+//! is none. `inbound a q1 #2` means that a QoS 1 PUBLISH on topic `a` with packet ID 2 was passed
+//! to the broker.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
 use quorate_model::retained::QoS;
 
-use super::harness::{Client, Setup, id, publish, v3, v5};
+use super::harness::{Client, ClientBuilder, id, publish, v3, v5};
 use crate::codec::SubscriptionIds;
 use crate::packet::{
-    Auth, ConnAck, Connect, Diagnostics, Disconnect, FilterRequest, FilterTexts, Packet,
-    ReasonCodes, SubAck, Subscribe, SubscribeRequests, SubscriptionOptions, UnsubAck, Unsubscribe,
+    Auth, ConnAck, Connect, Diagnostics, Disconnect, FilterRequest, Packet, ReasonCodes, SubAck,
+    Subscribe, SubscribeRequests, SubscriptionOptions, UnsubAck, Unsubscribe, UnsubscribeFilters,
 };
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
-fn refused(reason: ReasonCode) -> String {
+/// The trace of a session that sends DISCONNECT with `reason` and closes the connection.
+fn disconnected_with(reason: ReasonCode) -> String {
     format!("DISCONNECT ({reason}); close ({reason})")
 }
 
-fn alias(number: u16) -> Option<NonZeroU16> {
-    NonZeroU16::new(number)
+fn topic_alias(alias_number: u16) -> Option<NonZeroU16> {
+    NonZeroU16::new(alias_number)
 }
 
-fn with_aliases(maximum: u16) -> Client {
-    v5().limits(|limits| limits.topic_alias_maximum = maximum)
+fn client_with_alias_maximum(maximum: u16) -> Client {
+    v5().with_limits(|limits| limits.topic_alias_maximum = maximum)
         .open()
 }
 
-fn send_aliased(client: &mut Client, topic: &'static str, number: u16) -> String {
+fn send_aliased(client: &mut Client, topic: &'static str, alias_number: u16) -> String {
     client.publish_with(|publish| {
         publish.topic = topic;
-        publish.topic_alias = alias(number);
+        publish.topic_alias = topic_alias(alias_number);
     })
 }
 
@@ -58,53 +64,53 @@ fn auth<'a>(reason: ReasonCode, method: Option<&'a str>) -> Packet<'a> {
 }
 
 #[test]
-fn qos_0_is_taken_and_not_answered() {
+fn qos0_is_passed_on_without_ack() {
     for mut client in [v3().open(), v5().open()] {
-        assert_eq!(client.publish("a", 0, 0), "arrives a q0");
+        assert_eq!(client.publish("a", 0, 0), "inbound a q0");
     }
 }
 
 #[test]
-fn qos_1_may_come_twice() {
+fn qos1_retransmission_is_passed_on_again() {
     for mut client in [v3().open(), v5().open()] {
-        assert_eq!(client.publish("a", 1, 1), "arrives a q1 #1");
-        assert_eq!(client.publish("a", 1, 1), "arrives a q1 #1");
-        assert_eq!(client.accept(1), "PUBACK #1");
-        assert_eq!(client.accept(1), "PUBACK #1");
+        assert_eq!(client.publish("a", 1, 1), "inbound a q1 #1");
+        assert_eq!(client.publish("a", 1, 1), "inbound a q1 #1");
+        assert_eq!(client.accept_publish(1), "PUBACK #1");
+        assert_eq!(client.accept_publish(1), "PUBACK #1");
     }
 }
 
 #[test]
-fn qos_2_comes_once() {
+fn qos2_is_passed_on_once() {
     for mut client in [v3().open(), v5().open()] {
-        assert_eq!(client.publish("a", 2, 1), "arrives a q2 #1");
+        assert_eq!(client.publish("a", 2, 1), "inbound a q2 #1");
         assert_eq!(client.publish("a", 2, 1), "");
-        assert_eq!(client.accept(1), "PUBREC #1");
+        assert_eq!(client.accept_publish(1), "PUBREC #1");
         assert_eq!(client.publish("a", 2, 1), "PUBREC #1");
         assert_eq!(client.pubrel(1), "PUBCOMP #1");
-        assert_eq!(client.publish("b", 2, 1), "arrives b q2 #1");
+        assert_eq!(client.publish("b", 2, 1), "inbound b q2 #1");
     }
 }
 
 #[test]
-fn qos_2_comes_once_whether_or_not_it_says_that_it_is_a_duplicate() {
+fn qos2_deduplication_ignores_dup_flag() {
     for duplicate in [false, true] {
         let mut client = v5().open();
         client.publish("a", 2, 1);
-        let line = client.publish_with(|packet| {
+        let trace = client.publish_with(|packet| {
             *packet = publish("a", 2, 1);
             packet.duplicate = duplicate;
         });
-        assert_eq!(line, "");
+        assert_eq!(trace, "");
     }
 }
 
 #[test]
-fn qos_2_comes_once_over_many_connections() {
-    for setup in [v3(), v5()] {
-        let mut client = setup.open();
+fn qos2_deduplication_survives_reconnects() {
+    for builder in [v3(), v5()] {
+        let mut client = builder.open();
         client.publish("a", 2, 1);
-        client.accept(1);
+        client.accept_publish(1);
         for _ in 0..3 {
             client.close();
             client.reconnect();
@@ -113,193 +119,196 @@ fn qos_2_comes_once_over_many_connections() {
         client.close();
         client.reconnect();
         assert_eq!(client.pubrel(1), "PUBCOMP #1");
-        assert_eq!(client.publish("b", 2, 1), "arrives b q2 #1");
+        assert_eq!(client.publish("b", 2, 1), "inbound b q2 #1");
     }
 }
 
 #[test]
-fn pubrel_of_what_is_not_there() {
+fn pubrel_for_unknown_id_gets_not_found() {
     let not_found = "PUBCOMP #9 (packet identifier not found)";
     let mut client = v5().open();
     assert_eq!(client.pubrel(9), not_found);
     client.publish("a", 2, 1);
     client.publish("a", 1, 9);
     assert_eq!(client.pubrel(9), not_found);
-    client.accept(1);
+    client.accept_publish(1);
     client.pubrel(1);
     assert!(client.pubrel(1).contains("not found"));
 }
 
 #[test]
-fn an_alias_stands_for_the_topic_that_it_was_set_to() {
-    let mut client = with_aliases(2);
-    assert_eq!(send_aliased(&mut client, "a/b", 1), "arrives a/b q0");
-    assert_eq!(send_aliased(&mut client, "c", 2), "arrives c q0");
-    assert_eq!(send_aliased(&mut client, "", 1), "arrives a/b q0");
-    assert_eq!(send_aliased(&mut client, "", 2), "arrives c q0");
+fn alias_resolves_to_its_topic() {
+    let mut client = client_with_alias_maximum(2);
+    assert_eq!(send_aliased(&mut client, "a/b", 1), "inbound a/b q0");
+    assert_eq!(send_aliased(&mut client, "c", 2), "inbound c q0");
+    assert_eq!(send_aliased(&mut client, "", 1), "inbound a/b q0");
+    assert_eq!(send_aliased(&mut client, "", 2), "inbound c q0");
 }
 
 #[test]
-fn an_alias_may_be_set_anew() {
-    let mut client = with_aliases(1);
+fn alias_may_be_reassigned() {
+    let mut client = client_with_alias_maximum(1);
     send_aliased(&mut client, "a", 1);
-    assert_eq!(send_aliased(&mut client, "b", 1), "arrives b q0");
-    assert_eq!(send_aliased(&mut client, "", 1), "arrives b q0");
+    assert_eq!(send_aliased(&mut client, "b", 1), "inbound b q0");
+    assert_eq!(send_aliased(&mut client, "", 1), "inbound b q0");
 }
 
 #[test]
-fn an_alias_is_set_by_a_duplicate_too() {
-    let mut client = with_aliases(1);
+fn qos2_retransmission_still_sets_alias() {
+    let mut client = client_with_alias_maximum(1);
     client.publish("a", 2, 1);
-    let line = client.publish_with(|packet| {
+    let trace = client.publish_with(|packet| {
         *packet = publish("a", 2, 1);
-        packet.topic_alias = alias(1);
+        packet.topic_alias = topic_alias(1);
     });
-    assert_eq!(line, "");
-    assert_eq!(send_aliased(&mut client, "", 1), "arrives a q0");
+    assert_eq!(trace, "");
+    assert_eq!(send_aliased(&mut client, "", 1), "inbound a q0");
 }
 
 #[test]
-fn an_alias_is_at_most_the_maximum() {
-    let mut client = with_aliases(2);
+fn alias_above_maximum_disconnects() {
+    let mut client = client_with_alias_maximum(2);
     assert_eq!(
         send_aliased(&mut client, "a", 3),
-        refused(ReasonCode::TopicAliasInvalid)
+        disconnected_with(ReasonCode::TopicAliasInvalid)
     );
-    let mut client = with_aliases(0);
+    let mut client = client_with_alias_maximum(0);
     assert_eq!(
         send_aliased(&mut client, "a", 1),
-        refused(ReasonCode::TopicAliasInvalid)
+        disconnected_with(ReasonCode::TopicAliasInvalid)
     );
 }
 
 #[test]
-fn an_alias_that_was_never_set_is_an_error() {
-    let mut client = with_aliases(9);
+fn unknown_alias_is_a_protocol_error() {
+    let mut client = client_with_alias_maximum(9);
     send_aliased(&mut client, "a", 2);
-    for number in [1, 3] {
-        let mut client = with_aliases(9);
+    for alias_number in [1, 3] {
+        let mut client = client_with_alias_maximum(9);
         send_aliased(&mut client, "a", 2);
         assert_eq!(
-            send_aliased(&mut client, "", number),
-            refused(ReasonCode::ProtocolError)
+            send_aliased(&mut client, "", alias_number),
+            disconnected_with(ReasonCode::ProtocolError)
         );
     }
 }
 
 #[test]
-fn an_alias_ends_with_its_connection() {
-    let mut client = with_aliases(9);
+fn aliases_are_reset_on_reconnect() {
+    let mut client = client_with_alias_maximum(9);
     send_aliased(&mut client, "a", 1);
     client.publish("q", 2, 1);
     client.close();
     client.reconnect();
     assert_eq!(
         send_aliased(&mut client, "", 1),
-        refused(ReasonCode::ProtocolError)
+        disconnected_with(ReasonCode::ProtocolError)
     );
 }
 
 #[test]
-fn a_payload_that_is_said_to_be_text_is_text() {
+fn payload_declared_utf8_is_validated() {
     let table: [(&[u8], bool); 4] = [
         (b"", true),
         ("é✓".as_bytes(), true),
         (b"a\xff", false),
         (b"\xed\xa0\x80", false),
     ];
-    for (payload, is_text) in table {
-        for (qos, answer) in [
-            (0, refused(ReasonCode::PayloadFormatInvalid)),
+    for (payload, is_valid_utf8) in table {
+        for (qos, expected) in [
+            (0, disconnected_with(ReasonCode::PayloadFormatInvalid)),
             (1, "PUBACK #1 (payload format invalid)".to_owned()),
             (2, "PUBREC #1 (payload format invalid)".to_owned()),
         ] {
             let mut client = v5().open();
-            let line = client.publish_with(|packet| {
+            let trace = client.publish_with(|packet| {
                 *packet = publish("a", qos, u16::from(qos > 0));
-                packet.properties.payload_is_text = Some(true);
+                packet.properties.payload_is_utf8 = Some(true);
                 packet.payload = payload;
             });
-            match is_text {
-                true => assert!(line.starts_with("arrives"), "{line}"),
-                false => assert_eq!(line, answer),
+            match is_valid_utf8 {
+                true => assert!(trace.starts_with("inbound"), "{trace}"),
+                false => assert_eq!(trace, expected),
             }
         }
     }
 }
 
 #[test]
-fn a_payload_that_is_said_to_be_bytes_is_anything() {
-    for said in [None, Some(false)] {
+fn payload_not_declared_utf8_is_not_validated() {
+    for format_indicator in [None, Some(false)] {
         let mut client = v5().open();
-        let line = client.publish_with(|packet| {
-            packet.properties.payload_is_text = said;
+        let trace = client.publish_with(|packet| {
+            packet.properties.payload_is_utf8 = format_indicator;
             packet.payload = b"\xff";
         });
-        assert_eq!(line, "arrives a q0");
+        assert_eq!(trace, "inbound a q0");
     }
 }
 
 #[test]
-fn a_refused_payload_of_qos_2_frees_its_id() {
+fn qos2_rejected_for_payload_format_frees_its_id() {
     let mut client = v5().open();
     client.publish_with(|packet| {
         *packet = publish("a", 2, 1);
-        packet.properties.payload_is_text = Some(true);
+        packet.properties.payload_is_utf8 = Some(true);
         packet.payload = b"\xff";
     });
-    assert_eq!(client.publish("b", 2, 1), "arrives b q2 #1");
+    assert_eq!(client.publish("b", 2, 1), "inbound b q2 #1");
 }
 
 #[test]
-fn a_subscription_identifier_is_the_brokers_to_send() {
-    let mut block = Vec::new();
-    let ids = SubscriptionIds::build(NonZeroU32::new(5), &mut block);
+fn publish_with_subscription_id_is_a_protocol_error() {
+    let mut id_buf = Vec::new();
+    let ids = SubscriptionIds::build(NonZeroU32::new(5), &mut id_buf);
     let mut client = v5().open();
     let mut packet = publish("a", 0, 0);
     packet.subscription_ids = ids;
     assert_eq!(
         client.send(Packet::Publish(packet)),
-        refused(ReasonCode::ProtocolError)
+        disconnected_with(ReasonCode::ProtocolError)
     );
 }
 
 #[test]
-fn nothing_is_retained_where_that_is_not_available() {
-    let mut client = v5().limits(|limits| limits.retain_available = false).open();
-    assert_eq!(client.publish("a", 0, 0), "arrives a q0");
+fn retained_publish_disconnects_if_retain_is_unavailable() {
+    let mut client = v5()
+        .with_limits(|limits| limits.retain_available = false)
+        .open();
+    assert_eq!(client.publish("a", 0, 0), "inbound a q0");
     assert_eq!(
         client.publish_with(|packet| packet.retain = true),
-        refused(ReasonCode::RetainNotSupported)
+        disconnected_with(ReasonCode::RetainNotSupported)
     );
     let mut client = v5().open();
     assert_eq!(
         client.publish_with(|packet| packet.retain = true),
-        "arrives a q0"
+        "inbound a q0"
     );
 }
 
 #[test]
-fn nothing_is_published_above_the_highest_qos() {
+fn publish_above_maximum_qos_disconnects() {
     let levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
     for (limit, qos) in [(0, 1), (0, 2), (1, 2)] {
-        let setup = |setup: Setup| setup.limits(|limits| limits.max_qos = levels[limit]);
-        let mut client = setup(v5()).open();
-        let within = client.publish("a", limit, 1);
-        assert!(within.starts_with("arrives a"), "{within}");
+        let cap_qos =
+            |builder: ClientBuilder| builder.with_limits(|limits| limits.max_qos = levels[limit]);
+        let mut client = cap_qos(v5()).open();
+        let within_limit = client.publish("a", limit, 1);
+        assert!(within_limit.starts_with("inbound a"), "{within_limit}");
         assert_eq!(
             client.publish("a", qos, 2),
-            refused(ReasonCode::QoSNotSupported)
+            disconnected_with(ReasonCode::QoSNotSupported)
         );
         let reason = ReasonCode::QoSNotSupported;
-        let mut client = setup(v3()).open();
+        let mut client = cap_qos(v3()).open();
         assert_eq!(client.publish("a", qos, 1), format!("close ({reason})"));
     }
 }
 
 #[test]
-fn filters_are_passed_on_if_they_are_filters() {
-    let options = SubscriptionOptions::of_qos(QoS::AtLeastOnce);
+fn subscribe_validates_filters() {
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
     let mut client = v5().open();
     assert_eq!(
         subscribe(
@@ -312,7 +321,7 @@ fn filters_are_passed_on_if_they_are_filters() {
         let mut client = v5().open();
         assert_eq!(
             subscribe(&mut client, &[("a", options), (filter, options)]),
-            refused(ReasonCode::TopicFilterInvalid)
+            disconnected_with(ReasonCode::TopicFilterInvalid)
         );
         let mut client = v3().open();
         assert_eq!(
@@ -323,10 +332,10 @@ fn filters_are_passed_on_if_they_are_filters() {
 }
 
 #[test]
-fn no_local_is_not_for_shared_subscriptions() {
+fn no_local_on_shared_subscription_is_a_protocol_error() {
     let no_local = SubscriptionOptions {
         no_local: true,
-        ..SubscriptionOptions::of_qos(QoS::AtMostOnce)
+        ..SubscriptionOptions::from_qos(QoS::AtMostOnce)
     };
     let mut client = v5().open();
     assert_eq!(
@@ -335,53 +344,56 @@ fn no_local_is_not_for_shared_subscriptions() {
     );
     assert_eq!(
         subscribe(&mut client, &[("$share/g/a", no_local)]),
-        refused(ReasonCode::ProtocolError)
+        disconnected_with(ReasonCode::ProtocolError)
     );
 }
 
 #[test]
-fn unsubscribing_is_held_to_the_same_form() {
+fn unsubscribe_validates_filters() {
     for (filters, expected) in [
         (vec!["a/+", "b"], "unsubscribes from a/+ b".to_owned()),
-        (vec!["a", "b+"], refused(ReasonCode::TopicFilterInvalid)),
+        (
+            vec!["a", "b+"],
+            disconnected_with(ReasonCode::TopicFilterInvalid),
+        ),
     ] {
         let mut bytes = Vec::new();
-        FilterTexts::write(filters, &mut bytes);
+        UnsubscribeFilters::write(filters, &mut bytes);
         let mut client = v5().open();
-        let line = client.send(Packet::Unsubscribe(Unsubscribe {
+        let trace = client.send(Packet::Unsubscribe(Unsubscribe {
             packet_id: id(1),
             user_properties: Default::default(),
-            filters: FilterTexts { bytes: &bytes },
+            filters: UnsubscribeFilters { bytes: &bytes },
         }));
-        assert_eq!(line, expected);
+        assert_eq!(trace, expected);
     }
 }
 
 #[test]
-fn ping() {
+fn pingreq_gets_pingresp() {
     for mut client in [v3().open(), v5().open()] {
         assert_eq!(client.send(Packet::PingReq), "PINGRESP");
     }
 }
 
 #[test]
-fn a_second_connect_is_an_error() {
-    for (setup, answer) in [
+fn second_connect_is_a_protocol_error() {
+    for (builder, expected) in [
         (v3(), "close (protocol error)".to_owned()),
-        (v5(), refused(ReasonCode::ProtocolError)),
+        (v5(), disconnected_with(ReasonCode::ProtocolError)),
     ] {
-        let mut client = setup.open();
-        let again = Packet::Connect(Connect::new(Version::V5, "c"));
-        assert_eq!(client.send(again), answer);
+        let mut client = builder.open();
+        let second_connect = Packet::Connect(Connect::new(Version::V5, "c"));
+        assert_eq!(client.send(second_connect), expected);
     }
 }
 
 #[test]
-fn packets_that_only_servers_send_are_an_error() {
+fn server_only_packets_are_protocol_errors() {
     let reasons = ReasonCodes::default();
     let diagnostics = Diagnostics::default();
     for packet in [
-        Packet::ConnAck(ConnAck::refusal(ReasonCode::Success)),
+        Packet::ConnAck(ConnAck::new(ReasonCode::Success)),
         Packet::SubAck(SubAck {
             packet_id: id(1),
             reasons,
@@ -396,16 +408,16 @@ fn packets_that_only_servers_send_are_an_error() {
     ] {
         assert_eq!(
             v5().open().send(packet.clone()),
-            refused(ReasonCode::ProtocolError)
+            disconnected_with(ReasonCode::ProtocolError)
         );
         assert_eq!(v3().open().send(packet), "close (protocol error)");
     }
 }
 
 #[test]
-fn reasons_for_which_only_a_server_disconnects() {
+fn server_only_disconnect_fields_are_protocol_errors() {
     use ReasonCode as Code;
-    let of_clients = [
+    let client_codes = [
         Code::Success,
         Code::DisconnectWithWill,
         Code::UnspecifiedError,
@@ -421,32 +433,32 @@ fn reasons_for_which_only_a_server_disconnects() {
         Code::AdministrativeAction,
         Code::PayloadFormatInvalid,
     ];
-    let of_servers = [
+    let server_only_codes = [
         0x87, 0x89, 0x8b, 0x8c, 0x8d, 0x8e, 0x8f, 0x9a, 0x9b, 0x9c, 0x9d, 0x9e, 0x9f, 0xa0, 0xa1,
         0xa2,
     ];
-    for reason in of_clients {
-        let line = v5().open().disconnect(reason);
-        assert_eq!(line, format!("close ({reason})"));
+    for reason in client_codes {
+        let trace = v5().open().disconnect(reason);
+        assert_eq!(trace, format!("close ({reason})"));
     }
-    for byte in of_servers {
+    for byte in server_only_codes {
         let reason = Code::from_byte(byte).unwrap();
-        let line = v5().open().disconnect(reason);
-        assert_eq!(line, refused(Code::ProtocolError));
+        let trace = v5().open().disconnect(reason);
+        assert_eq!(trace, disconnected_with(Code::ProtocolError));
     }
-    let mut elsewhere = Disconnect::new(Code::Success);
-    elsewhere.server_reference = Some("other");
+    let mut with_server_reference = Disconnect::new(Code::Success);
+    with_server_reference.server_reference = Some("other");
     assert_eq!(
-        v5().open().send(Packet::Disconnect(elsewhere)),
-        refused(Code::ProtocolError)
+        v5().open().send(Packet::Disconnect(with_server_reference)),
+        disconnected_with(Code::ProtocolError)
     );
 }
 
 #[test]
-fn auth_is_for_those_who_began_with_it() {
+fn auth_must_use_the_method_from_connect() {
     use ReasonCode::{ContinueAuthentication, ReAuthenticate, Success};
-    let wrong = refused(ReasonCode::ProtocolError);
-    for (of_connect, reason, of_auth, is_right) in [
+    let protocol_error = disconnected_with(ReasonCode::ProtocolError);
+    for (connect_method, reason, auth_method, is_valid) in [
         (None, ReAuthenticate, None, false),
         (None, ReAuthenticate, Some("m"), false),
         (Some("m"), ReAuthenticate, Some("m"), true),
@@ -455,27 +467,34 @@ fn auth_is_for_those_who_began_with_it() {
         (Some("m"), ReAuthenticate, Some("n"), false),
         (Some("m"), ReAuthenticate, None, false),
     ] {
-        let mut client = v5().with(|connect| connect.auth_method = of_connect).open();
-        let line = client.send(auth(reason, of_auth));
-        match is_right {
-            true => assert_eq!(line, "authenticates"),
-            false => assert_eq!(line, wrong),
+        let mut client = v5()
+            .with_connect(|connect| connect.auth_method = connect_method)
+            .open();
+        let trace = client.send(auth(reason, auth_method));
+        match is_valid {
+            true => assert_eq!(trace, "authenticates"),
+            false => assert_eq!(trace, protocol_error),
         }
     }
 }
 
 #[test]
-fn the_method_is_that_of_the_connection() {
-    let mut client = v5().with(|connect| connect.auth_method = Some("m")).open();
+fn auth_method_is_reset_on_reconnect() {
+    let mut client = v5()
+        .with_connect(|connect| connect.auth_method = Some("m"))
+        .open();
     client.close();
-    client.reconnect_as(|connect| connect.auth_method = None);
+    client.reconnect_with(|connect| connect.auth_method = None);
     assert_eq!(client.session().auth_method(), None);
-    let again = auth(ReasonCode::ReAuthenticate, Some("m"));
-    assert_eq!(client.send(again), refused(ReasonCode::ProtocolError));
+    let reauthenticate = auth(ReasonCode::ReAuthenticate, Some("m"));
+    assert_eq!(
+        client.send(reauthenticate),
+        disconnected_with(ReasonCode::ProtocolError)
+    );
 }
 
 #[test]
-fn what_follows_the_end_is_not_heard() {
+fn packets_after_disconnect_are_ignored() {
     let mut client = v5().open();
     client.disconnect(ReasonCode::Success);
     for _ in 0..2 {

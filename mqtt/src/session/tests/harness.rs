@@ -1,16 +1,17 @@
-//! A client in dialogue with its session. Every step returns one line: what the
-//! client got and what the broker was told to do, in their order, in words that are
-//! the same for all versions.
+//! Test harness that drives one `Session`, playing both the MQTT client and the broker.
+//!
+//! Each `Client` method feeds an input to the session and returns a trace: the packets sent to the
+//! client, then the output for the broker, joined by `"; "`. For example, `PUBLISH a q1 #2` is a
+//! QoS 1 message on topic `a` with packet ID 2. The format is the same for all MQTT versions.
 
 use std::num::{NonZeroU32, NonZeroU64};
 
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 
-use super::wire::{Wire, told, will_of};
+use super::recorder::{RecordingOutbox, describe_output, describe_will};
 use crate::limits::Limits;
 use crate::message::{MessageMeta, MessageRef, SessionNumber};
-use crate::moment::MonotonicTime;
 use crate::packet::{
     Acknowledgement, Connect, Disconnect, LastWill, Packet, Publish, PublishProperties,
 };
@@ -20,58 +21,65 @@ use crate::session::{
     Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupNumber, Input,
     Output, Session,
 };
+use crate::time::MonotonicTime;
 use crate::version::Version;
 
+/// The QoS levels, indexed by their number.
 pub(super) const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-/// What a client is like before it connects.
+/// The CONNECT packet and broker limits with which a test session is opened.
 #[derive(Debug)]
-pub(super) struct Setup {
+pub(super) struct ClientBuilder {
     pub(super) connect: Connect<'static>,
     pub(super) limits: Limits,
 }
 
+/// A session under test, with its outbox and simulated clock.
 #[derive(Debug)]
 pub(super) struct Client {
-    pub(super) setup: Setup,
-    /// None once it has ended.
+    pub(super) config: ClientBuilder,
+    /// `None` once the session has ended.
     pub(super) session: Option<Session>,
-    pub(super) wire: Wire,
+    pub(super) outbox: RecordingOutbox,
     pub(super) now: MonotonicTime,
-    tickets: Vec<AckToken>,
+    /// Tokens of inbound publishes for which the broker has not yet reported a result, oldest
+    /// first.
+    ack_tokens: Vec<AckToken>,
 }
 
-/// A message for the client; its payload is its topic unless it is given another.
+/// A message to deliver to the client, with builder methods for its options.
 #[derive(Clone, Debug)]
-pub(super) struct Parcel {
+pub(super) struct TestMessage {
     topic: &'static str,
     payload: Vec<u8>,
     qos: QoS,
     retain: bool,
     expires: MonotonicTime,
-    ids: Vec<NonZeroU32>,
+    subscription_ids: Vec<NonZeroU32>,
     group: Option<GroupNumber>,
 }
 
-pub(super) fn v5() -> Setup {
+/// An MQTT 5 client with a session expiry interval of 100 seconds.
+pub(super) fn v5() -> ClientBuilder {
     let mut connect = Connect::new(Version::V5, "c");
     connect.session_expiry_s = Some(100);
-    Setup::new(connect)
+    ClientBuilder::new(connect)
 }
 
-/// Of a client that wants its session kept.
-pub(super) fn v3() -> Setup {
-    Setup::new(Connect::new(Version::V3_1_1, "c")).with(|connect| connect.clean_start = false)
+/// An MQTT 3.1.1 client with Clean Session set to 0.
+pub(super) fn v3() -> ClientBuilder {
+    ClientBuilder::new(Connect::new(Version::V3_1_1, "c"))
+        .with_connect(|connect| connect.clean_start = false)
 }
 
-pub(super) fn parcel(topic: &'static str, qos: usize) -> Parcel {
-    Parcel {
+pub(super) fn test_message(topic: &'static str, qos: usize) -> TestMessage {
+    TestMessage {
         topic,
         payload: Vec::new(),
         qos: QOS[qos],
         retain: false,
         expires: MonotonicTime::NEVER,
-        ids: Vec::new(),
+        subscription_ids: Vec::new(),
         group: None,
     }
 }
@@ -87,6 +95,7 @@ pub(super) fn will(topic: &'static str, delay_s: u32) -> LastWill<'static> {
     }
 }
 
+/// Builds a PUBLISH with an empty payload. An `id` of 0 means no packet ID.
 pub(super) fn publish(topic: &'static str, qos: usize, id: u16) -> Publish<'static> {
     Publish {
         duplicate: false,
@@ -105,9 +114,9 @@ pub(super) fn id(id: u16) -> PacketId {
     PacketId::new(id).unwrap()
 }
 
-impl Parcel {
-    pub(super) fn payload(mut self, bytes: usize) -> Self {
-        self.payload = vec![b'x'; bytes];
+impl TestMessage {
+    pub(super) fn payload_len(mut self, len: usize) -> Self {
+        self.payload = vec![b'x'; len];
         self
     }
 
@@ -116,53 +125,57 @@ impl Parcel {
         self
     }
 
-    pub(super) fn expires(mut self, at: MonotonicTime) -> Self {
-        self.expires = at;
+    pub(super) fn expires(mut self, deadline: MonotonicTime) -> Self {
+        self.expires = deadline;
         self
     }
 
-    pub(super) fn ids(mut self, ids: &[u32]) -> Self {
-        self.ids = ids.iter().filter_map(|id| NonZeroU32::new(*id)).collect();
+    pub(super) fn subscription_ids(mut self, subscription_ids: &[u32]) -> Self {
+        self.subscription_ids = subscription_ids
+            .iter()
+            .filter_map(|id| NonZeroU32::new(*id))
+            .collect();
         self
     }
 
+    /// Marks the message as matched by the shared subscription `group`.
     pub(super) fn shared(mut self, group: u64) -> Self {
         self.group = NonZeroU64::new(group).map(GroupNumber);
         self
     }
 }
 
-impl Setup {
+impl ClientBuilder {
     fn new(connect: Connect<'static>) -> Self {
         let limits = Limits::default();
         Self { connect, limits }
     }
 
-    pub(super) fn with(mut self, change: impl FnOnce(&mut Connect<'static>)) -> Self {
-        change(&mut self.connect);
+    pub(super) fn with_connect(mut self, modify: impl FnOnce(&mut Connect<'static>)) -> Self {
+        modify(&mut self.connect);
         self
     }
 
-    pub(super) fn limits(mut self, change: impl FnOnce(&mut Limits)) -> Self {
-        change(&mut self.limits);
+    pub(super) fn with_limits(mut self, modify: impl FnOnce(&mut Limits)) -> Self {
+        modify(&mut self.limits);
         self
     }
 
-    pub(super) fn opening(&self) -> ConnectParams {
-        let fresh = || ClientId::new("fresh").unwrap();
-        ConnectParams::negotiate(&self.connect, &self.limits, fresh).unwrap()
+    pub(super) fn connect_params(&self) -> ConnectParams {
+        let generate_id = || ClientId::new("fresh").unwrap();
+        ConnectParams::negotiate(&self.connect, &self.limits, generate_id).unwrap()
     }
 
     pub(super) fn open(self) -> Client {
         let now = MonotonicTime::from_millis(1_000_000);
-        let session = Session::open(self.opening(), SessionNumber(7), now);
+        let session = Session::open(self.connect_params(), SessionNumber(7), now);
         session.validate();
         Client {
-            setup: self,
+            config: self,
             session: Some(session),
-            wire: Wire::new(),
+            outbox: RecordingOutbox::new(),
             now,
-            tickets: Vec::new(),
+            ack_tokens: Vec::new(),
         }
     }
 }
@@ -176,11 +189,11 @@ impl Client {
         let session = self.session.as_mut().expect("the session has ended");
         let context = Context {
             now: self.now,
-            limits: &self.setup.limits,
+            limits: &self.config.limits,
         };
-        let output = session.handle(context, input, &mut self.wire);
+        let output = session.handle(context, input, &mut self.outbox);
         session.validate();
-        self.take_down(&output)
+        self.finish_trace(&output)
     }
 
     pub(super) fn send(&mut self, packet: Packet<'_>) -> String {
@@ -191,9 +204,10 @@ impl Client {
         self.send(Packet::Publish(publish(topic, qos, id)))
     }
 
-    pub(super) fn publish_with(&mut self, change: impl FnOnce(&mut Publish<'_>)) -> String {
+    /// Sends a QoS 0 PUBLISH on topic `a`, after applying `modify` to it.
+    pub(super) fn publish_with(&mut self, modify: impl FnOnce(&mut Publish<'_>)) -> String {
         let mut packet = publish("a", 0, 0);
-        change(&mut packet);
+        modify(&mut packet);
         self.send(Packet::Publish(packet))
     }
 
@@ -221,106 +235,126 @@ impl Client {
         self.send(Packet::Disconnect(Disconnect::new(reason)))
     }
 
-    pub(super) fn disconnect_expiring(&mut self, seconds: u32) -> String {
+    pub(super) fn disconnect_with_expiry(&mut self, seconds: u32) -> String {
         let mut disconnect = Disconnect::new(ReasonCode::Success);
         disconnect.session_expiry_s = Some(seconds);
         self.send(Packet::Disconnect(disconnect))
     }
 
-    /// The broker took the message, and somebody had subscribed to it.
-    pub(super) fn accept(&mut self, id: u16) -> String {
-        self.decide(id, Ok(Accepted { is_matched: true }))
+    /// Reports that the broker accepted the client's PUBLISH `id` and that it matched a
+    /// subscription.
+    pub(super) fn accept_publish(&mut self, id: u16) -> String {
+        self.complete_publish(
+            id,
+            Ok(Accepted {
+                has_subscribers: true,
+            }),
+        )
     }
 
-    pub(super) fn refuse(&mut self, id: u16, reason: ReasonCode) -> String {
-        self.decide(id, Err(reason))
+    pub(super) fn reject_publish(&mut self, id: u16, reason: ReasonCode) -> String {
+        self.complete_publish(id, Err(reason))
     }
 
-    pub(super) fn decide(&mut self, id: u16, verdict: Result<Accepted, ReasonCode>) -> String {
-        let ticket = self.take_ticket(id);
-        self.handle(Input::Verdict(ticket, verdict))
+    pub(super) fn complete_publish(
+        &mut self,
+        id: u16,
+        result: Result<Accepted, ReasonCode>,
+    ) -> String {
+        let token = self.take_ack_token(id);
+        self.handle(Input::PublishResult(token, result))
     }
 
-    /// Its receivers have the message, and later subscribers will not get it.
-    pub(super) fn not_kept(&mut self, id: u16) -> String {
-        let ticket = self.take_ticket(id);
-        self.handle(Input::NotKept(ticket, ReasonCode::QuotaExceeded))
+    /// Reports that the client's PUBLISH `id` reached the current subscribers but could not be
+    /// stored for later ones.
+    pub(super) fn report_not_stored(&mut self, id: u16) -> String {
+        let token = self.take_ack_token(id);
+        self.handle(Input::DeliveredNotStored(token, ReasonCode::QuotaExceeded))
     }
 
-    /// Of the oldest message of that id.
-    fn take_ticket(&mut self, id: u16) -> AckToken {
-        let is_it = |ticket: &AckToken| ticket.packet_id.get() == id;
-        let at = self.tickets.iter().position(is_it).expect("no ticket");
-        self.tickets.remove(at)
+    /// Removes the token of the oldest pending publish with this packet ID.
+    fn take_ack_token(&mut self, id: u16) -> AckToken {
+        let has_id = |token: &AckToken| token.packet_id.get() == id;
+        let index = self
+            .ack_tokens
+            .iter()
+            .position(has_id)
+            .expect("no pending publish with this packet ID");
+        self.ack_tokens.remove(index)
     }
 
-    pub(super) fn deliver(&mut self, parcel: &Parcel) -> String {
-        let traits = MessageMeta {
-            qos: parcel.qos,
-            retain: parcel.retain,
-            expires: parcel.expires,
+    pub(super) fn deliver(&mut self, message: &TestMessage) -> String {
+        let meta = MessageMeta {
+            qos: message.qos,
+            retain: message.retain,
+            expires: message.expires,
             publisher: None,
         };
-        let passing = MessageRef::new(traits, parcel.topic, &[], &parcel.payload);
+        let message_ref = MessageRef::new(meta, message.topic, &[], &message.payload);
         self.handle(Input::Delivery(Delivery {
-            message: &passing,
-            qos: parcel.qos,
-            retain: parcel.retain,
-            subscription_ids: &parcel.ids,
-            group: parcel.group,
-            place: None,
-            loan: None,
-            is_repeated: false,
+            message: &message_ref,
+            qos: message.qos,
+            retain: message.retain,
+            subscription_ids: &message.subscription_ids,
+            group: message.group,
+            log_position: None,
+            lease: None,
+            is_redelivery: false,
         }))
     }
 
-    /// Delivers messages of that QoS on these topics.
+    /// Delivers one message with the given QoS on each topic.
     pub(super) fn deliver_all(&mut self, topics: &[&'static str], qos: usize) -> String {
         let lines = topics
             .iter()
-            .map(|topic| self.deliver(&parcel(topic, qos)))
+            .map(|topic| self.deliver(&test_message(topic, qos)))
             .filter(|line| !line.is_empty());
         lines.collect::<Vec<_>>().join("; ")
     }
 
-    pub(super) fn room(&mut self, messages: usize) -> String {
-        self.wire.room = messages;
-        self.handle(Input::Room)
+    /// Lets the outbox accept this many more messages, and notifies the session that it is
+    /// writable.
+    pub(super) fn set_outbox_capacity(&mut self, messages: usize) -> String {
+        self.outbox.capacity = messages;
+        self.handle(Input::Writable)
     }
 
-    pub(super) fn farewell(&mut self, farewell: &DisconnectReason<'_>) -> String {
-        self.handle(Input::Disconnect(*farewell))
+    /// Disconnects the client at the broker's request.
+    pub(super) fn server_disconnect(&mut self, reason: &DisconnectReason<'_>) -> String {
+        self.handle(Input::Disconnect(*reason))
     }
 
+    /// Reports that the network connection has closed.
     pub(super) fn close(&mut self) -> String {
         self.handle(Input::Closed)
     }
 
-    /// Comes back as it came first, but for the session that it finds.
+    /// Resumes the session on a new connection, reusing the last CONNECT with Clean Start cleared.
     pub(super) fn reconnect(&mut self) -> String {
-        self.reconnect_as(|_| ())
+        self.reconnect_with(|_| ())
     }
 
-    pub(super) fn reconnect_as(&mut self, change: impl FnOnce(&mut Connect<'static>)) -> String {
-        change(&mut self.setup.connect);
+    pub(super) fn reconnect_with(&mut self, modify: impl FnOnce(&mut Connect<'static>)) -> String {
+        modify(&mut self.config.connect);
         let will = self.attach();
-        let sent = self.handle(Input::Room);
+        let sent = self.handle(Input::Writable);
         let lines = will.into_iter().chain((!sent.is_empty()).then_some(sent));
         lines.collect::<Vec<_>>().join("; ")
     }
 
-    /// Comes back, and has not got its CONNACK yet.
+    /// Attaches a new connection without making it writable, as if the CONNACK were still pending.
+    /// Returns the trace of the previous connection's will, if that is published.
     pub(super) fn attach(&mut self) -> Option<String> {
-        self.setup.connect.clean_start = false;
-        let opening = self.setup.opening();
-        self.wire = Wire::new();
+        self.config.connect.clean_start = false;
+        let params = self.config.connect_params();
+        self.outbox = RecordingOutbox::new();
         let session = self.session.as_mut().expect("the session has ended");
-        let will = session.attach(opening, self.now);
+        let will = session.attach(params, self.now);
         session.validate();
-        will.map(|will| will_of(&will))
+        will.map(|will| describe_will(&will))
     }
 
-    /// Lets time pass, and the session know.
+    /// Advances the clock and fires all timers that are due.
     pub(super) fn wait_ms(&mut self, millis: u64) -> String {
         self.now = self.now.plus_millis(millis);
         let mut lines = Vec::new();
@@ -336,23 +370,24 @@ impl Client {
         self.wait_ms(seconds * 1000)
     }
 
-    pub(super) fn in_s(&self, seconds: u32) -> MonotonicTime {
+    pub(super) fn time_after_s(&self, seconds: u32) -> MonotonicTime {
         self.now.plus_seconds(seconds)
     }
 
-    fn take_down(&mut self, output: &Output<'_>) -> String {
-        if let Output::Publish(arrival) = output {
-            self.tickets.extend(arrival.ticket);
+    /// Records the effects of `output` and returns the trace of the current step.
+    fn finish_trace(&mut self, output: &Output<'_>) -> String {
+        if let Output::Publish(inbound) = output {
+            self.ack_tokens.extend(inbound.ack_token);
         }
         if let Output::Ended { .. } = output {
             self.session = None;
         }
-        let mut lines = std::mem::take(&mut self.wire.lines);
-        lines.extend(told(output));
+        let mut lines = std::mem::take(&mut self.outbox.lines);
+        lines.extend(describe_output(output));
         lines.join("; ")
     }
 }
 
-pub(super) fn ack(packet: u16, reason: ReasonCode) -> Acknowledgement<'static> {
-    Acknowledgement::new(id(packet), reason)
+pub(super) fn ack(packet_id: u16, reason: ReasonCode) -> Acknowledgement<'static> {
+    Acknowledgement::new(id(packet_id), reason)
 }

@@ -1,29 +1,34 @@
-//! How long a client may be silent.
+//! Tests of the keep-alive timer, which disconnects a client that sends no packet for 1.5 times its
+//! Keep Alive interval.
+//!
+//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
+//! is none.
 
-use super::harness::{Client, parcel, v3, v5};
-use crate::moment::MonotonicTime;
+use super::harness::{Client, test_message, v3, v5};
 use crate::packet::Packet;
 use crate::reason::ReasonCode;
+use crate::time::MonotonicTime;
 
-const GONE: &str = "DISCONNECT (keep alive timeout); close (keep alive timeout)";
+const TIMEOUT_TRACE: &str = "DISCONNECT (keep alive timeout); close (keep alive timeout)";
 
-fn every_10_s() -> Client {
-    v5().with(|connect| connect.keep_alive_s = 10).open()
+fn client_with_10s_keep_alive() -> Client {
+    v5().with_connect(|connect| connect.keep_alive_s = 10)
+        .open()
 }
 
 #[test]
-fn one_and_a_half_times_as_long_as_it_said() {
-    let mut client = every_10_s();
+fn times_out_after_one_and_a_half_intervals() {
+    let mut client = client_with_10s_keep_alive();
     assert_eq!(client.wait_ms(14_999), "");
-    assert_eq!(client.wait_ms(1), GONE);
-    let mut client = v3().with(|connect| connect.keep_alive_s = 2).open();
+    assert_eq!(client.wait_ms(1), TIMEOUT_TRACE);
+    let mut client = v3().with_connect(|connect| connect.keep_alive_s = 2).open();
     assert_eq!(client.wait_ms(2_999), "");
     assert_eq!(client.wait_ms(1), "close (keep alive timeout)");
 }
 
 #[test]
-fn any_packet_counts() {
-    let mut client = every_10_s();
+fn any_client_packet_resets_timer() {
+    let mut client = client_with_10s_keep_alive();
     for _ in 0..5 {
         client.wait_s(14);
         assert_eq!(client.send(Packet::PingReq), "PINGRESP");
@@ -32,31 +37,31 @@ fn any_packet_counts() {
         client.wait_s(14);
         client.puback(9);
     }
-    assert_eq!(client.wait_s(15), GONE);
+    assert_eq!(client.wait_s(15), TIMEOUT_TRACE);
 }
 
 #[test]
-fn what_is_sent_to_the_client_does_not_count() {
-    let mut client = every_10_s();
+fn outbound_messages_do_not_reset_timer() {
+    let mut client = client_with_10s_keep_alive();
     for _ in 0..14 {
         assert_eq!(client.wait_s(1), "");
-        client.deliver(&parcel("a", 0));
-        client.room(usize::MAX);
+        client.deliver(&test_message("a", 0));
+        client.set_outbox_capacity(usize::MAX);
     }
-    assert_eq!(client.wait_s(1), GONE);
+    assert_eq!(client.wait_s(1), TIMEOUT_TRACE);
 }
 
 #[test]
-fn a_verdict_does_not_count() {
-    let mut client = every_10_s();
+fn sending_puback_does_not_reset_timer() {
+    let mut client = client_with_10s_keep_alive();
     client.publish("a", 1, 1);
     client.wait_s(14);
-    assert_eq!(client.accept(1), "PUBACK #1");
-    assert_eq!(client.wait_s(1), GONE);
+    assert_eq!(client.accept_publish(1), "PUBACK #1");
+    assert_eq!(client.wait_s(1), TIMEOUT_TRACE);
 }
 
 #[test]
-fn zero_turns_it_off() {
+fn zero_keep_alive_disables_timer() {
     let mut client = v5().open();
     assert_eq!(client.session().next_timeout(), MonotonicTime::NEVER);
     client.send(Packet::PingReq);
@@ -64,29 +69,29 @@ fn zero_turns_it_off() {
 }
 
 #[test]
-fn the_broker_may_set_it() {
+fn server_keep_alive_overrides_client_value() {
     let mut client = v5()
-        .with(|connect| connect.keep_alive_s = 1000)
-        .limits(|limits| limits.server_keep_alive_s = Some(10))
+        .with_connect(|connect| connect.keep_alive_s = 1000)
+        .with_limits(|limits| limits.server_keep_alive_s = Some(10))
         .open();
     assert_eq!(client.wait_ms(14_999), "");
-    assert_eq!(client.wait_ms(1), GONE);
+    assert_eq!(client.wait_ms(1), TIMEOUT_TRACE);
 }
 
 #[test]
-fn a_new_connection_begins_anew() {
-    let mut client = every_10_s();
+fn reconnect_restarts_timer_with_new_interval() {
+    let mut client = client_with_10s_keep_alive();
     client.wait_s(14);
     client.close();
     client.wait_s(14);
-    client.reconnect_as(|connect| connect.keep_alive_s = 20);
+    client.reconnect_with(|connect| connect.keep_alive_s = 20);
     assert_eq!(client.wait_ms(29_999), "");
-    assert_eq!(client.wait_ms(1), GONE);
+    assert_eq!(client.wait_ms(1), TIMEOUT_TRACE);
 }
 
 #[test]
-fn it_ends_with_the_connection() {
-    let mut client = every_10_s();
+fn timer_stops_on_disconnect() {
+    let mut client = client_with_10s_keep_alive();
     client.disconnect(ReasonCode::Success);
     assert_eq!(client.wait_s(20), "");
     client.close();
@@ -94,8 +99,8 @@ fn it_ends_with_the_connection() {
 }
 
 #[test]
-fn a_tick_too_early_does_nothing() {
-    let mut client = every_10_s();
+fn early_tick_has_no_effect() {
+    let mut client = client_with_10s_keep_alive();
     assert_eq!(client.handle(crate::session::Input::Tick), "");
-    assert_eq!(client.wait_s(15), GONE);
+    assert_eq!(client.wait_s(15), TIMEOUT_TRACE);
 }

@@ -1,12 +1,13 @@
-//! What a session takes while nothing happens: there are many of them.
+//! Tests that a session does not allocate its inbound or outbound state unless it needs to. A
+//! broker holds many idle sessions, so their size matters.
 
-use super::harness::{parcel, v3, v5};
+use super::harness::{test_message, v3, v5};
 use crate::packet::Packet;
 
 #[test]
-fn who_only_listens_keeps_nothing() {
+fn qos0_subscriber_allocates_no_state() {
     for mut client in [v3().open(), v5().open()] {
-        client.deliver(&parcel("a", 0));
+        client.deliver(&test_message("a", 0));
         client.send(Packet::PingReq);
         client.puback(1);
         client.pubrec(1);
@@ -18,10 +19,10 @@ fn who_only_listens_keeps_nothing() {
 }
 
 #[test]
-fn who_only_sends_qos_1_keeps_nothing() {
+fn qos1_publisher_allocates_no_state() {
     for mut client in [v3().open(), v5().open()] {
         client.publish("a", 1, 1);
-        client.accept(1);
+        client.accept_publish(1);
         assert!(client.session().outbound.is_none());
         assert!(client.session().inbound.is_none());
     }

@@ -1,23 +1,29 @@
+//! Tests of the broker-side MQTT session state machine, run without I/O and on a simulated clock.
+//!
+//! Most submodules test one protocol feature through the test client in `harness`, whose calls
+//! return text traces produced by `recorder`. `invariants` (with its reference model, `oracle`) and
+//! `any_packets` are property tests that apply random sequences of inputs.
+
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod ack_order;
 mod any_packets;
+mod disconnect;
 mod from_client;
-mod goodbyes;
 mod harness;
+mod invariants;
 mod keep_alive;
-mod laws;
-mod logged;
 mod memory;
+mod message_log;
 mod negotiation;
 mod oracle;
+mod publish_results;
 mod queue;
 mod receive_maximum;
+mod recorder;
 mod redelivery;
 mod send_quota;
 mod session_expiry;
-mod shared;
+mod shared_subscriptions;
 mod sizes;
-mod verdicts;
 mod wills;
-mod wire;

@@ -1,4 +1,5 @@
-//! What a client and its broker may expect of a session, kept without looking into it.
+//! Reference model for the session property test. It observes only the session's inputs and
+//! outputs, and panics on a violation of MQTT's ordering, flow control or QoS rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
@@ -7,78 +8,84 @@ use quorate_model::retained::QoS;
 
 use crate::codec::PublishHead;
 use crate::message::MessageRef;
-use crate::moment::MonotonicTime;
 use crate::packet::Packet;
 use crate::reason::ReasonCode;
 use crate::session::{InboundPublish, Outbox};
+use crate::time::MonotonicTime;
 
-/// Watches everything that goes to the client. Every message has a number in its
-/// payload, and later ones have higher numbers.
+/// An `Outbox` that checks every packet sent to the client. Each message's payload starts with a
+/// sequence number that increases in delivery order.
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
-    pub(super) room: usize,
+    /// How many more messages the outbox accepts; `usize::MAX` means unlimited.
+    pub(super) capacity: usize,
     pub(super) now_ms: u64,
     pub(super) is_open: bool,
-    pub(super) quota: usize,
-    pub(super) max_bytes: usize,
-    pub(super) aliases_allowed: u16,
+    pub(super) send_quota: usize,
+    pub(super) max_packet_bytes: usize,
+    pub(super) topic_alias_maximum: u16,
     aliases: BTreeMap<NonZeroU16, String>,
-    /// The last number by topic and QoS: over this connection, and of new messages.
-    last_here: BTreeMap<(String, u8), u32>,
-    last_new: BTreeMap<(String, u8), u32>,
-    /// Messages that were sent and not acknowledged, by packet id.
-    pub(super) held: BTreeMap<u16, Held>,
-    /// Those of them whose PUBLISH this connection has seen.
-    pub(super) sent_here: BTreeSet<u16>,
-    /// Messages that must reach the client, with what may excuse them.
-    pub(super) owed: BTreeMap<u32, Owed>,
-    /// Messages of QoS 2 from the client, and whether they are decided.
-    taken: BTreeMap<u16, bool>,
-    /// Those of them that their receivers have, and that come again to be kept.
-    handed_out: BTreeSet<u16>,
-    /// Messages from the client over this connection.
+    /// The last sequence number sent on the current connection, per topic and QoS.
+    last_seq_on_connection: BTreeMap<(String, u8), u32>,
+    /// The last sequence number sent without DUP on any connection, per topic and QoS.
+    last_new_seq: BTreeMap<(String, u8), u32>,
+    /// Messages sent but not yet fully acknowledged, by packet ID.
+    pub(super) inflight: BTreeMap<u16, InflightMessage>,
+    /// The in-flight packet IDs whose PUBLISH was sent on the current connection.
+    pub(super) sent_on_connection: BTreeSet<u16>,
+    /// QoS 1 and 2 messages that must still reach the client, by sequence number.
+    pub(super) expected: BTreeMap<u32, ExpectedMessage>,
+    /// Packet IDs of the client's unreleased QoS 2 publishes, and whether the broker has accepted
+    /// each.
+    inbound_qos2: BTreeMap<u16, bool>,
+    /// The IDs in `inbound_qos2` whose message was delivered but not stored. A retransmission is
+    /// passed to the broker again, only to be stored.
+    delivered_not_stored: BTreeSet<u16>,
+    /// The QoS and packet ID of every PUBLISH from the client on the current connection.
     published: BTreeSet<(QoS, u16)>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Held {
-    number: u32,
+pub(super) struct InflightMessage {
+    seq: u32,
     pub(super) qos: QoS,
+    /// Whether the client has sent PUBREC.
     pub(super) is_received: bool,
-    /// It may have been dropped, as too large for a connection since.
-    may_be_gone: bool,
+    /// The session may have dropped the message because it was too large for a later connection.
+    may_be_dropped: bool,
 }
 
+/// A message that must be delivered unless it expires or is too large.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Owed {
+pub(super) struct ExpectedMessage {
     pub(super) expires: MonotonicTime,
-    pub(super) bytes: usize,
-    /// The client did not take packets of its size at some time.
+    pub(super) payload_len: usize,
+    /// The message exceeded the client's Maximum Packet Size on some connection.
     pub(super) was_too_large: bool,
 }
 
 impl Oracle {
-    pub(super) fn connect(&mut self) {
+    pub(super) fn on_connect(&mut self) {
         self.is_open = true;
         self.aliases.clear();
-        self.last_here.clear();
-        self.sent_here.clear();
+        self.last_seq_on_connection.clear();
+        self.sent_on_connection.clear();
         self.published.clear();
-        for owed in self.owed.values_mut() {
-            owed.was_too_large |= owed.bytes > self.max_bytes;
+        for expected in self.expected.values_mut() {
+            expected.was_too_large |= expected.payload_len > self.max_packet_bytes;
         }
-        for held in self.held.values_mut() {
-            let owed = self.owed.get(&held.number);
-            held.may_be_gone |= owed.is_some_and(|owed| owed.was_too_large);
+        for message in self.inflight.values_mut() {
+            let expected = self.expected.get(&message.seq);
+            message.may_be_dropped |= expected.is_some_and(|expected| expected.was_too_large);
         }
     }
 
     pub(super) fn on_puback(&mut self, id: u16) {
         if self.is_open
-            && let Some(held) = self.held.get(&id)
-            && held.qos == QoS::AtLeastOnce
+            && let Some(message) = self.inflight.get(&id)
+            && message.qos == QoS::AtLeastOnce
         {
-            self.forget(id);
+            self.remove_inflight(id);
         }
     }
 
@@ -86,175 +93,207 @@ impl Oracle {
         if !self.is_open {
             return;
         }
-        let Some(held) = self.held.get_mut(&id) else {
+        let Some(message) = self.inflight.get_mut(&id) else {
             return;
         };
-        if held.qos != QoS::ExactlyOnce || held.is_received {
+        if message.qos != QoS::ExactlyOnce || message.is_received {
             return;
         }
         if is_error {
-            return self.forget(id);
+            return self.remove_inflight(id);
         }
-        held.is_received = true;
-        self.owed.remove(&held.number);
+        message.is_received = true;
+        self.expected.remove(&message.seq);
     }
 
     pub(super) fn on_pubcomp(&mut self, id: u16) {
-        if self.is_open && self.held.get(&id).is_some_and(|held| held.is_received) {
-            self.forget(id);
+        if self.is_open
+            && self
+                .inflight
+                .get(&id)
+                .is_some_and(|message| message.is_received)
+        {
+            self.remove_inflight(id);
         }
     }
 
-    fn forget(&mut self, id: u16) {
-        self.sent_here.remove(&id);
-        if let Some(held) = self.held.remove(&id) {
-            self.owed.remove(&held.number);
+    fn remove_inflight(&mut self, id: u16) {
+        self.sent_on_connection.remove(&id);
+        if let Some(message) = self.inflight.remove(&id) {
+            self.expected.remove(&message.seq);
         }
     }
 
-    /// A message of the client, which the session hands to the broker or not.
+    /// Records a PUBLISH from the client, whether or not the session passes it to the broker.
     pub(super) fn on_published(&mut self, qos: QoS, id: u16) {
         if self.is_open {
             self.published.insert((qos, id));
         }
     }
 
-    pub(super) fn on_arrival(&mut self, arrival: &InboundPublish<'_>) {
-        assert!(self.is_open, "heard after the end");
-        if arrival.publish.qos == QoS::ExactlyOnce {
-            let id = arrival.publish.packet_id.unwrap().get();
-            let was_handed_out = self.handed_out.remove(&id);
-            assert_eq!(arrival.was_handed_out, was_handed_out, "{id}");
-            let before = self.taken.insert(id, false);
+    /// Checks a PUBLISH that the session passes to the broker. A QoS 2 message may be passed on
+    /// again only if it was not stored.
+    pub(super) fn on_inbound_publish(&mut self, inbound: &InboundPublish<'_>) {
+        assert!(self.is_open, "PUBLISH accepted after the connection closed");
+        if inbound.publish.qos == QoS::ExactlyOnce {
+            let id = inbound.publish.packet_id.unwrap().get();
+            let was_delivered = self.delivered_not_stored.remove(&id);
+            assert_eq!(inbound.already_delivered, was_delivered, "{id}");
+            let previous = self.inbound_qos2.insert(id, false);
             assert_eq!(
-                before,
-                was_handed_out.then_some(false),
-                "{id} arrives twice"
+                previous,
+                was_delivered.then_some(false),
+                "QoS 2 publish {id} was passed on twice"
             );
         }
     }
 
-    pub(super) fn on_verdict(&mut self, qos: QoS, id: u16, is_accepted: bool) {
+    pub(super) fn on_publish_result(&mut self, qos: QoS, id: u16, is_accepted: bool) {
         if qos != QoS::ExactlyOnce {
             return;
         }
         match is_accepted {
-            true => *self.taken.get_mut(&id).unwrap() = true,
-            false => drop(self.taken.remove(&id)),
+            true => *self.inbound_qos2.get_mut(&id).unwrap() = true,
+            false => drop(self.inbound_qos2.remove(&id)),
         }
     }
 
-    /// The client learns of it by a PUBREC, or sends the message again.
-    pub(super) fn on_not_kept(&mut self, qos: QoS, id: u16) {
+    /// Records a message that was delivered but not stored. The client either gets an error PUBREC
+    /// or retransmits.
+    pub(super) fn on_delivered_not_stored(&mut self, qos: QoS, id: u16) {
         if qos == QoS::ExactlyOnce {
-            self.handed_out.insert(id);
+            self.delivered_not_stored.insert(id);
         }
     }
 
     pub(super) fn on_pubrel(&mut self, id: u16) {
-        if self.is_open && self.taken.get(&id) == Some(&true) {
-            self.taken.remove(&id);
+        if self.is_open && self.inbound_qos2.get(&id) == Some(&true) {
+            self.inbound_qos2.remove(&id);
         }
     }
 
-    /// The message goes to another receiver.
-    pub(super) fn on_orphan(&mut self, number: u32) {
-        assert!(self.owed.remove(&number).is_some(), "{number} is not owed");
-        let held = self.held.values().find(|held| held.number == number);
-        let qos = held.map(|held| held.qos);
-        assert_ne!(qos, Some(QoS::ExactlyOnce), "{number} was sent already");
+    /// Records that a shared subscription message was handed to another group member.
+    pub(super) fn on_redispatch(&mut self, seq: u32) {
+        assert!(
+            self.expected.remove(&seq).is_some(),
+            "redispatched message {seq} was not outstanding"
+        );
+        let message = self.inflight.values().find(|message| message.seq == seq);
+        let qos = message.map(|message| message.qos);
+        assert_ne!(
+            qos,
+            Some(QoS::ExactlyOnce),
+            "QoS 2 message {seq} was redispatched after being sent"
+        );
     }
 
-    fn check_order(&mut self, topic: &str, head: &PublishHead<'_>, number: u32) {
-        let kind = (topic.to_owned(), head.qos as u8);
-        let before = self.last_here.insert(kind.clone(), number);
-        assert!(before < Some(number), "{number} after {before:?}");
+    fn check_order(&mut self, topic: &str, head: &PublishHead<'_>, seq: u32) {
+        let key = (topic.to_owned(), head.qos as u8);
+        let previous = self.last_seq_on_connection.insert(key.clone(), seq);
+        assert!(
+            previous < Some(seq),
+            "message {seq} sent out of order, after {previous:?}"
+        );
         if !head.duplicate {
-            let before = self.last_new.insert(kind, number);
-            assert!(before < Some(number), "new {number} after {before:?}");
+            let previous = self.last_new_seq.insert(key, seq);
+            assert!(
+                previous < Some(seq),
+                "new message {seq} sent out of order, after {previous:?}"
+            );
         }
     }
 
-    fn check_id(&mut self, head: &PublishHead<'_>, number: u32) {
+    fn check_packet_id(&mut self, head: &PublishHead<'_>, seq: u32) {
         let id = head.packet_id.unwrap().get();
-        let before = self.held.get(&id);
+        let previous = self.inflight.get(&id);
         if head.duplicate {
-            let before = before.expect("sent again and not held");
-            assert_eq!((before.number, before.qos), (number, head.qos));
-            assert!(!before.is_received, "{id} was received");
+            let previous = previous.expect("DUP set on a message that is not in flight");
+            assert_eq!((previous.seq, previous.qos), (seq, head.qos));
+            assert!(!previous.is_received, "packet {id} was resent after PUBREC");
         } else {
-            let is_free = before.is_none_or(|held| held.may_be_gone);
-            assert!(is_free, "{id} is in use");
+            let is_free = previous.is_none_or(|message| message.may_be_dropped);
+            assert!(is_free, "packet ID {id} is already in use");
         }
-        let held = Held {
-            number,
+        let message = InflightMessage {
+            seq,
             qos: head.qos,
             is_received: false,
-            may_be_gone: false,
+            may_be_dropped: false,
         };
-        self.held.insert(id, held);
-        assert!(self.sent_here.insert(id), "{id} sent twice");
-        assert!(self.sent_here.len() <= self.quota, "{:?}", self.sent_here);
+        self.inflight.insert(id, message);
+        assert!(
+            self.sent_on_connection.insert(id),
+            "packet {id} was sent twice on one connection"
+        );
+        assert!(
+            self.sent_on_connection.len() <= self.send_quota,
+            "{:?}",
+            self.sent_on_connection
+        );
     }
 }
 
 impl Outbox for Oracle {
     fn has_room(&self) -> bool {
-        self.room > 0
+        self.capacity > 0
     }
 
     fn send(&mut self, packet: &Packet<'_>) {
-        assert!(self.is_open, "{packet:?} after the end");
+        assert!(self.is_open, "{packet:?} sent after the connection closed");
         match packet {
             Packet::PubAck(ack) => {
-                let asked = (QoS::AtLeastOnce, ack.packet_id.get());
-                assert!(self.published.contains(&asked), "{packet:?}");
+                let key = (QoS::AtLeastOnce, ack.packet_id.get());
+                assert!(self.published.contains(&key), "{packet:?}");
             }
             Packet::PubRec(ack) => {
                 let id = ack.packet_id.get();
-                let asked = (QoS::ExactlyOnce, id);
-                assert!(self.published.contains(&asked), "{packet:?}");
-                if ack.reason.is_error() && self.handed_out.remove(&id) {
-                    self.taken.remove(&id);
+                let key = (QoS::ExactlyOnce, id);
+                assert!(self.published.contains(&key), "{packet:?}");
+                if ack.reason.is_error() && self.delivered_not_stored.remove(&id) {
+                    self.inbound_qos2.remove(&id);
                 }
             }
             Packet::PubRel(ack) => {
-                let held = self.held.get(&ack.packet_id.get());
-                let is_known = ack.reason == ReasonCode::Success;
-                let is_expected = match held {
-                    Some(held) => held.may_be_gone || held.is_received == is_known,
-                    None => !is_known,
+                let message = self.inflight.get(&ack.packet_id.get());
+                let is_success = ack.reason == ReasonCode::Success;
+                let is_expected = match message {
+                    Some(message) => message.may_be_dropped || message.is_received == is_success,
+                    None => !is_success,
                 };
-                assert!(is_expected, "{packet:?}, {held:?}");
+                assert!(is_expected, "{packet:?}, {message:?}");
             }
             _ => {}
         }
     }
 
     fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
-        assert!(self.is_open, "a message after the end");
-        assert!(self.room > 0, "a message without room");
-        self.room -= usize::from(self.room < usize::MAX);
-        assert!(head.packet_bytes() <= self.max_bytes);
+        assert!(self.is_open, "message sent after the connection closed");
+        assert!(self.capacity > 0, "message sent to a full outbox");
+        self.capacity -= usize::from(self.capacity < usize::MAX);
+        assert!(head.packet_bytes() <= self.max_packet_bytes);
         let topic = match head.topic {
             "" => self.aliases[&head.topic_alias.unwrap()].clone(),
             topic => topic.to_owned(),
         };
         assert_eq!(topic, message.topic);
         if let Some(alias) = head.topic_alias {
-            assert!(alias.get() <= self.aliases_allowed);
+            assert!(alias.get() <= self.topic_alias_maximum);
             self.aliases.insert(alias, topic.clone());
         }
-        let expires = message.traits.expires.millis();
-        assert!(head.duplicate || expires > self.now_ms, "sent too late");
-        let number = number_of(message.payload);
-        self.check_order(&topic, head, number);
+        let expires = message.meta.expires.millis();
+        assert!(
+            head.duplicate || expires > self.now_ms,
+            "expired message was sent"
+        );
+        let seq = payload_seq(message.payload);
+        self.check_order(&topic, head, seq);
         if head.qos != QoS::AtMostOnce {
-            self.check_id(head, number);
+            self.check_packet_id(head, seq);
         }
     }
 }
 
-pub(super) fn number_of(payload: &[u8]) -> u32 {
+/// Reads the sequence number at the start of a payload.
+pub(super) fn payload_seq(payload: &[u8]) -> u32 {
     u32::from_be_bytes(payload[..4].try_into().unwrap())
 }

@@ -1,27 +1,32 @@
-//! What waits for a client, and what does not fit.
+//! Tests of a session's outbound queue: ordering, message and byte limits, eviction, expiry, and
+//! queueing for an offline client.
+//!
+//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
+//! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
 
-use super::harness::{Client, parcel, v3, v5};
+use super::harness::{Client, test_message, v3, v5};
 
-/// What a message weighs beside its texts and payload.
-const FIXED: usize = 96;
+/// The bytes that a queued message counts for in addition to its topic, properties and payload.
+const OVERHEAD_BYTES: usize = 96;
 
-fn with_messages(messages: usize) -> Client {
-    v5().limits(|limits| limits.max_queue_messages = messages)
+fn client_with_message_limit(messages: usize) -> Client {
+    v5().with_limits(|limits| limits.max_queue_messages = messages)
         .open()
 }
 
-fn with_bytes(bytes: usize) -> Client {
-    v5().limits(|limits| limits.max_queue_bytes = bytes).open()
+fn client_with_byte_limit(bytes: usize) -> Client {
+    v5().with_limits(|limits| limits.max_queue_bytes = bytes)
+        .open()
 }
 
 #[test]
-fn what_has_no_room_waits() {
+fn messages_are_queued_while_outbox_is_full() {
     for qos in 0..3 {
         let mut client = v5().open();
-        client.room(0);
+        client.set_outbox_capacity(0);
         assert_eq!(client.deliver_all(&["a", "b"], qos), "queued; queued");
         assert_eq!(client.session().queued_messages(), 2);
-        let sent = client.room(usize::MAX);
+        let sent = client.set_outbox_capacity(usize::MAX);
         assert_eq!(sent.matches("PUBLISH").count(), 2, "{sent}");
         assert_eq!(client.session().queued_messages(), 0);
         assert_eq!(client.session().queued_bytes(), 0);
@@ -29,142 +34,169 @@ fn what_has_no_room_waits() {
 }
 
 #[test]
-fn a_message_does_not_pass_those_of_its_kind_that_wait() {
+fn new_message_does_not_overtake_queued_ones_of_same_qos() {
     for qos in 0..3 {
         let mut client = v5().open();
-        client.room(0);
-        client.deliver(&parcel("a", qos));
-        client.wire.room = 2;
-        assert_eq!(client.deliver(&parcel("b", qos)), "queued");
-        let sent = client.room(2);
-        let at = |topic| sent.find(topic).unwrap();
-        assert!(at("PUBLISH a") < at("PUBLISH b"), "{sent}");
+        client.set_outbox_capacity(0);
+        client.deliver(&test_message("a", qos));
+        client.outbox.capacity = 2;
+        assert_eq!(client.deliver(&test_message("b", qos)), "queued");
+        let sent = client.set_outbox_capacity(2);
+        let position_of = |topic| sent.find(topic).unwrap();
+        assert!(
+            position_of("PUBLISH a") < position_of("PUBLISH b"),
+            "{sent}"
+        );
     }
 }
 
 #[test]
-fn qos_0_passes_what_waits_for_acknowledgements() {
+fn qos0_overtakes_messages_waiting_for_send_quota() {
     let mut client = v5()
-        .with(|connect| connect.receive_maximum = 1.try_into().ok())
+        .with_connect(|connect| connect.receive_maximum = 1.try_into().ok())
         .open();
     client.deliver_all(&["a", "b"], 1);
-    assert_eq!(client.deliver(&parcel("c", 0)), "PUBLISH c q0");
+    assert_eq!(client.deliver(&test_message("c", 0)), "PUBLISH c q0");
 }
 
 #[test]
-fn room_for_one_message_is_room_for_one() {
+fn queue_drains_only_up_to_outbox_capacity() {
     let mut client = v5().open();
-    client.room(0);
+    client.set_outbox_capacity(0);
     client.deliver_all(&["a", "b"], 0);
     client.deliver_all(&["c", "d"], 1);
-    assert_eq!(client.room(1), "PUBLISH a q0");
-    assert_eq!(client.room(2), "PUBLISH b q0; PUBLISH c q1 #1");
-    assert_eq!(client.room(0), "");
-    assert_eq!(client.room(1), "PUBLISH d q1 #2");
+    assert_eq!(client.set_outbox_capacity(1), "PUBLISH a q0");
+    assert_eq!(
+        client.set_outbox_capacity(2),
+        "PUBLISH b q0; PUBLISH c q1 #1"
+    );
+    assert_eq!(client.set_outbox_capacity(0), "");
+    assert_eq!(client.set_outbox_capacity(1), "PUBLISH d q1 #2");
 }
 
 #[test]
-fn the_oldest_of_qos_0_make_place() {
-    let mut client = with_messages(3);
-    client.room(0);
+fn full_queue_evicts_oldest_qos0() {
+    let mut client = client_with_message_limit(3);
+    client.set_outbox_capacity(0);
     client.deliver_all(&["a", "b", "c"], 0);
-    assert_eq!(client.deliver(&parcel("d", 0)), "queued in place of 1");
-    assert_eq!(client.deliver(&parcel("e", 1)), "queued in place of 1");
     assert_eq!(
-        client.room(usize::MAX),
+        client.deliver(&test_message("d", 0)),
+        "queued after evicting 1"
+    );
+    assert_eq!(
+        client.deliver(&test_message("e", 1)),
+        "queued after evicting 1"
+    );
+    assert_eq!(
+        client.set_outbox_capacity(usize::MAX),
         "PUBLISH c q0; PUBLISH d q0; PUBLISH e q1 #1"
     );
 }
 
 #[test]
-fn what_must_not_be_dropped_fills_the_queue() {
-    let mut client = with_messages(2);
-    client.room(0);
+fn queue_full_of_qos1_drops_new_messages() {
+    let mut client = client_with_message_limit(2);
+    client.set_outbox_capacity(0);
     client.deliver_all(&["a", "b"], 1);
     for qos in 0..3 {
-        assert_eq!(client.deliver(&parcel("c", qos)), "dropped, QueueFull");
+        assert_eq!(
+            client.deliver(&test_message("c", qos)),
+            "dropped, QueueFull"
+        );
     }
-    assert_eq!(client.room(usize::MAX), "PUBLISH a q1 #1; PUBLISH b q1 #2");
+    assert_eq!(
+        client.set_outbox_capacity(usize::MAX),
+        "PUBLISH a q1 #1; PUBLISH b q1 #2"
+    );
 }
 
 #[test]
-fn bytes_are_counted_as_well() {
-    let mut client = with_bytes(2 * (FIXED + 1) + 10);
-    client.room(0);
-    client.deliver(&parcel("a", 1).payload(10));
+fn byte_limit_is_enforced() {
+    let mut client = client_with_byte_limit(2 * (OVERHEAD_BYTES + 1) + 10);
+    client.set_outbox_capacity(0);
+    client.deliver(&test_message("a", 1).payload_len(10));
     assert_eq!(
-        client.deliver(&parcel("b", 1).payload(1)),
+        client.deliver(&test_message("b", 1).payload_len(1)),
         "dropped, QueueFull"
     );
-    assert_eq!(client.deliver(&parcel("b", 1)), "queued");
-    assert_eq!(client.session().queued_bytes(), 2 * (FIXED + 1) + 10);
+    assert_eq!(client.deliver(&test_message("b", 1)), "queued");
+    assert_eq!(
+        client.session().queued_bytes(),
+        2 * (OVERHEAD_BYTES + 1) + 10
+    );
     assert_eq!(client.session().queued_messages(), 2);
 }
 
 #[test]
-fn identifiers_of_subscriptions_are_counted() {
-    let one_with_ids = FIXED + 1 + 10 * 4;
-    let mut client = with_bytes(one_with_ids + FIXED + 1);
-    client.room(0);
+fn subscription_ids_count_towards_byte_limit() {
+    let size_with_ids = OVERHEAD_BYTES + 1 + 10 * 4;
+    let mut client = client_with_byte_limit(size_with_ids + OVERHEAD_BYTES + 1);
+    client.set_outbox_capacity(0);
     let ids: Vec<u32> = (1..=10).collect();
-    assert_eq!(client.deliver(&parcel("a", 1).ids(&ids)), "queued");
-    assert_eq!(client.session().queued_bytes(), one_with_ids);
-    let two = parcel("b", 1).ids(&ids[..2]);
-    assert_eq!(client.deliver(&two), "dropped, QueueFull");
-    assert_eq!(client.deliver(&parcel("b", 1).ids(&ids[..1])), "queued");
-    let sent = client.room(usize::MAX);
+    assert_eq!(
+        client.deliver(&test_message("a", 1).subscription_ids(&ids)),
+        "queued"
+    );
+    assert_eq!(client.session().queued_bytes(), size_with_ids);
+    let with_two_ids = test_message("b", 1).subscription_ids(&ids[..2]);
+    assert_eq!(client.deliver(&with_two_ids), "dropped, QueueFull");
+    assert_eq!(
+        client.deliver(&test_message("b", 1).subscription_ids(&ids[..1])),
+        "queued"
+    );
+    let sent = client.set_outbox_capacity(usize::MAX);
     assert!(sent.contains(&format!("ids {ids:?}")), "{sent}");
     assert!(sent.ends_with("ids [1]"), "{sent}");
 }
 
 #[test]
-fn as_many_of_qos_0_go_as_a_large_message_takes() {
-    let mut client = with_bytes(4 * (FIXED + 1));
-    client.room(0);
+fn large_message_evicts_as_many_qos0_as_needed() {
+    let mut client = client_with_byte_limit(4 * (OVERHEAD_BYTES + 1));
+    client.set_outbox_capacity(0);
     client.deliver_all(&["a", "b", "c", "d"], 0);
-    let large = parcel("e", 1).payload(FIXED + 2);
-    assert_eq!(client.deliver(&large), "queued in place of 3");
+    let large = test_message("e", 1).payload_len(OVERHEAD_BYTES + 2);
+    assert_eq!(client.deliver(&large), "queued after evicting 3");
 }
 
 #[test]
-fn one_message_fits_however_large_it_is() {
+fn single_message_may_exceed_byte_limit() {
     for qos in 1..3 {
-        let mut client = with_bytes(200);
-        client.room(0);
+        let mut client = client_with_byte_limit(200);
+        client.set_outbox_capacity(0);
         client.deliver_all(&["a", "b"], 0);
-        let huge = parcel("huge", qos).payload(1000);
-        assert_eq!(client.deliver(&huge), "queued in place of 2");
-        assert_eq!(client.deliver(&parcel("c", 0)), "dropped, QueueFull");
-        assert_eq!(client.deliver(&parcel("c", 1)), "dropped, QueueFull");
-        assert!(client.room(1).starts_with("PUBLISH huge"));
+        let huge = test_message("huge", qos).payload_len(1000);
+        assert_eq!(client.deliver(&huge), "queued after evicting 2");
+        assert_eq!(client.deliver(&test_message("c", 0)), "dropped, QueueFull");
+        assert_eq!(client.deliver(&test_message("c", 1)), "dropped, QueueFull");
+        assert!(client.set_outbox_capacity(1).starts_with("PUBLISH huge"));
     }
 }
 
 #[test]
-fn nothing_is_dropped_for_what_does_not_fit_anyway() {
-    let mut client = with_bytes(4 * (FIXED + 1));
-    client.room(0);
-    client.deliver(&parcel("a", 1));
+fn nothing_is_evicted_if_message_still_would_not_fit() {
+    let mut client = client_with_byte_limit(4 * (OVERHEAD_BYTES + 1));
+    client.set_outbox_capacity(0);
+    client.deliver(&test_message("a", 1));
     client.deliver_all(&["b", "c"], 0);
-    let huge = parcel("huge", 1).payload(1000);
+    let huge = test_message("huge", 1).payload_len(1000);
     assert_eq!(client.deliver(&huge), "dropped, QueueFull");
     assert_eq!(
-        client.room(usize::MAX),
+        client.set_outbox_capacity(usize::MAX),
         "PUBLISH b q0; PUBLISH c q0; PUBLISH a q1 #1"
     );
 }
 
 #[test]
-fn what_has_expired_takes_no_place() {
+fn expired_messages_are_evicted_from_full_queue() {
     for qos in 0..3 {
-        let mut client = with_messages(2);
-        client.room(0);
-        let soon = client.in_s(1);
-        client.deliver(&parcel("a", qos).expires(soon));
-        client.deliver(&parcel("b", qos));
+        let mut client = client_with_message_limit(2);
+        client.set_outbox_capacity(0);
+        let soon = client.time_after_s(1);
+        client.deliver(&test_message("a", qos).expires(soon));
+        client.deliver(&test_message("b", qos));
         client.wait_s(1);
-        assert_eq!(client.deliver(&parcel("c", qos)), "queued");
-        let sent = client.room(usize::MAX);
+        assert_eq!(client.deliver(&test_message("c", qos)), "queued");
+        let sent = client.set_outbox_capacity(usize::MAX);
         assert!(!sent.contains("PUBLISH a"), "{sent}");
         assert!(sent.contains("PUBLISH b"), "{sent}");
         assert!(sent.contains("PUBLISH c"), "{sent}");
@@ -172,36 +204,39 @@ fn what_has_expired_takes_no_place() {
 }
 
 #[test]
-fn the_next_to_expire_is_known_after_the_first_is_gone() {
-    let mut client = with_messages(2);
-    client.room(0);
-    let (first, second) = (client.in_s(1), client.in_s(3));
-    client.deliver(&parcel("a", 1).expires(first));
-    client.deliver(&parcel("b", 1).expires(second));
+fn next_expiry_is_tracked_after_eviction() {
+    let mut client = client_with_message_limit(2);
+    client.set_outbox_capacity(0);
+    let (first_expiry, second_expiry) = (client.time_after_s(1), client.time_after_s(3));
+    client.deliver(&test_message("a", 1).expires(first_expiry));
+    client.deliver(&test_message("b", 1).expires(second_expiry));
     client.wait_s(1);
-    assert_eq!(client.deliver(&parcel("c", 1)), "queued");
-    assert_eq!(client.deliver(&parcel("d", 1)), "dropped, QueueFull");
+    assert_eq!(client.deliver(&test_message("c", 1)), "queued");
+    assert_eq!(client.deliver(&test_message("d", 1)), "dropped, QueueFull");
     client.wait_s(2);
-    assert_eq!(client.deliver(&parcel("d", 1)), "queued");
-    assert_eq!(client.room(usize::MAX), "PUBLISH c q1 #1; PUBLISH d q1 #2");
+    assert_eq!(client.deliver(&test_message("d", 1)), "queued");
+    assert_eq!(
+        client.set_outbox_capacity(usize::MAX),
+        "PUBLISH c q1 #1; PUBLISH d q1 #2"
+    );
 }
 
 #[test]
-fn a_session_without_a_connection_keeps_what_must_arrive() {
-    for setup in [v3(), v5()] {
-        let mut client = setup.open();
+fn offline_session_queues_only_qos1_and_qos2() {
+    for builder in [v3(), v5()] {
+        let mut client = builder.open();
         client.close();
-        assert_eq!(client.deliver(&parcel("a", 0)), "dropped, Offline");
-        assert_eq!(client.deliver(&parcel("b", 1)), "queued");
-        assert_eq!(client.deliver(&parcel("c", 2)), "queued");
+        assert_eq!(client.deliver(&test_message("a", 0)), "dropped, Offline");
+        assert_eq!(client.deliver(&test_message("b", 1)), "queued");
+        assert_eq!(client.deliver(&test_message("c", 2)), "queued");
         assert_eq!(client.reconnect(), "PUBLISH b q1 #1; PUBLISH c q2 #2");
     }
 }
 
 #[test]
-fn qos_0_that_waited_ends_with_the_connection() {
+fn queued_qos0_is_dropped_on_close() {
     let mut client = v5().open();
-    client.room(0);
+    client.set_outbox_capacity(0);
     client.deliver_all(&["a", "b"], 0);
     client.deliver_all(&["c"], 1);
     client.close();
@@ -210,22 +245,24 @@ fn qos_0_that_waited_ends_with_the_connection() {
 }
 
 #[test]
-fn a_session_that_ends_with_its_connection_takes_nothing_once_it_closes() {
-    let mut client = v5().with(|connect| connect.session_expiry_s = None).open();
+fn closing_session_without_expiry_drops_messages() {
+    let mut client = v5()
+        .with_connect(|connect| connect.session_expiry_s = None)
+        .open();
     client.disconnect(crate::reason::ReasonCode::Success);
     for qos in 0..3 {
-        assert_eq!(client.deliver(&parcel("a", qos)), "dropped, Offline");
+        assert_eq!(client.deliver(&test_message("a", qos)), "dropped, Offline");
     }
     assert_eq!(client.close(), "ended");
 }
 
 #[test]
-fn what_comes_while_the_connection_closes_is_for_the_next_one() {
+fn closing_session_queues_for_next_connection() {
     let mut client = v5().open();
     client.disconnect(crate::reason::ReasonCode::Success);
-    assert_eq!(client.deliver(&parcel("a", 0)), "dropped, Offline");
-    assert_eq!(client.deliver(&parcel("b", 1)), "queued");
-    assert_eq!(client.room(9), "");
+    assert_eq!(client.deliver(&test_message("a", 0)), "dropped, Offline");
+    assert_eq!(client.deliver(&test_message("b", 1)), "queued");
+    assert_eq!(client.set_outbox_capacity(9), "");
     client.close();
     assert_eq!(client.reconnect(), "PUBLISH b q1 #1");
 }

@@ -1,120 +1,126 @@
-//! How many messages a client may have under way.
+//! Tests of the broker's Receive Maximum, which limits how many unacknowledged QoS 1 and 2
+//! publishes a client may have. Each such publish occupies one slot.
+//!
+//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
+//! is none. `inbound a q1 #2` means that a QoS 1 PUBLISH on topic `a` with packet ID 2 was passed
+//! to the broker.
 
 use std::num::NonZeroU16;
 
 use super::harness::{Client, v3, v5};
 use crate::reason::ReasonCode;
 
-const EXCEEDED: &str = "DISCONNECT (receive maximum exceeded); close (receive maximum exceeded)";
+const EXCEEDED_TRACE: &str =
+    "DISCONNECT (receive maximum exceeded); close (receive maximum exceeded)";
 
-fn with_maximum(maximum: u16) -> Client {
+fn client_with_receive_maximum(maximum: u16) -> Client {
     let maximum = NonZeroU16::new(maximum).unwrap();
-    v5().limits(|limits| limits.receive_maximum = maximum)
+    v5().with_limits(|limits| limits.receive_maximum = maximum)
         .open()
 }
 
 #[test]
-fn one_more_than_the_maximum_is_too_many() {
-    for (first, second, third) in [(1, 1, 1), (2, 2, 2), (1, 2, 1), (2, 1, 2)] {
-        let mut client = with_maximum(2);
-        client.publish("a", first, 1);
-        client.publish("a", second, 2);
-        assert_eq!(client.publish("a", third, 3), EXCEEDED);
+fn exceeding_receive_maximum_disconnects() {
+    for (first_qos, second_qos, third_qos) in [(1, 1, 1), (2, 2, 2), (1, 2, 1), (2, 1, 2)] {
+        let mut client = client_with_receive_maximum(2);
+        client.publish("a", first_qos, 1);
+        client.publish("a", second_qos, 2);
+        assert_eq!(client.publish("a", third_qos, 3), EXCEEDED_TRACE);
     }
 }
 
 #[test]
-fn qos_0_does_not_count() {
-    let mut client = with_maximum(1);
+fn qos0_uses_no_slot() {
+    let mut client = client_with_receive_maximum(1);
     for _ in 0..3 {
-        assert_eq!(client.publish("a", 0, 0), "arrives a q0");
+        assert_eq!(client.publish("a", 0, 0), "inbound a q0");
     }
-    assert_eq!(client.publish("a", 1, 1), "arrives a q1 #1");
-    assert_eq!(client.publish("a", 0, 0), "arrives a q0");
+    assert_eq!(client.publish("a", 1, 1), "inbound a q1 #1");
+    assert_eq!(client.publish("a", 0, 0), "inbound a q0");
 }
 
 #[test]
-fn puback_gives_the_place_back() {
-    let mut client = with_maximum(1);
+fn puback_frees_slot() {
+    let mut client = client_with_receive_maximum(1);
     for id in 1..5 {
-        assert_eq!(client.publish("a", 1, id), format!("arrives a q1 #{id}"));
-        client.accept(id);
+        assert_eq!(client.publish("a", 1, id), format!("inbound a q1 #{id}"));
+        client.accept_publish(id);
     }
 }
 
 #[test]
-fn pubrec_with_a_refusal_gives_the_place_back() {
-    let mut client = with_maximum(1);
+fn error_pubrec_frees_slot() {
+    let mut client = client_with_receive_maximum(1);
     for id in 1..5 {
-        assert_eq!(client.publish("a", 2, id), format!("arrives a q2 #{id}"));
-        client.refuse(id, ReasonCode::QuotaExceeded);
+        assert_eq!(client.publish("a", 2, id), format!("inbound a q2 #{id}"));
+        client.reject_publish(id, ReasonCode::QuotaExceeded);
     }
 }
 
 #[test]
-fn pubrec_alone_does_not_give_the_place_back() {
-    let mut client = with_maximum(1);
+fn successful_pubrec_does_not_free_slot() {
+    let mut client = client_with_receive_maximum(1);
     client.publish("a", 2, 1);
-    client.accept(1);
-    assert_eq!(client.publish("a", 2, 2), EXCEEDED);
+    client.accept_publish(1);
+    assert_eq!(client.publish("a", 2, 2), EXCEEDED_TRACE);
 }
 
 #[test]
-fn pubcomp_gives_the_place_back() {
-    let mut client = with_maximum(1);
+fn pubcomp_frees_slot() {
+    let mut client = client_with_receive_maximum(1);
     for id in 1..5 {
-        assert_eq!(client.publish("a", 2, id), format!("arrives a q2 #{id}"));
-        client.accept(id);
+        assert_eq!(client.publish("a", 2, id), format!("inbound a q2 #{id}"));
+        client.accept_publish(id);
         client.pubrel(id);
     }
 }
 
 #[test]
-fn a_duplicate_takes_no_second_place() {
-    let mut client = with_maximum(2);
+fn qos2_duplicate_uses_no_extra_slot() {
+    let mut client = client_with_receive_maximum(2);
     client.publish("a", 2, 1);
     for _ in 0..3 {
         assert_eq!(client.publish("a", 2, 1), "");
     }
-    assert_eq!(client.publish("a", 1, 2), "arrives a q1 #2");
+    assert_eq!(client.publish("a", 1, 2), "inbound a q1 #2");
 }
 
 #[test]
-fn a_payload_that_is_no_text_takes_no_place() {
-    let mut client = with_maximum(1);
+fn invalid_utf8_payload_uses_no_slot() {
+    let mut client = client_with_receive_maximum(1);
     for id in 1..4 {
-        let line = client.publish_with(|publish| {
+        let trace = client.publish_with(|publish| {
             *publish = super::harness::publish("a", 2, id);
-            publish.properties.payload_is_text = Some(true);
+            publish.properties.payload_is_utf8 = Some(true);
             publish.payload = b"\xff";
         });
-        assert_eq!(line, format!("PUBREC #{id} (payload format invalid)"));
+        assert_eq!(trace, format!("PUBREC #{id} (payload format invalid)"));
     }
 }
 
 #[test]
-fn a_connection_begins_with_the_whole_maximum() {
-    let mut client = with_maximum(1);
+fn reconnect_frees_all_slots() {
+    let mut client = client_with_receive_maximum(1);
     client.publish("a", 1, 1);
     client.close();
     client.reconnect();
-    assert_eq!(client.publish("a", 1, 1), "arrives a q1 #1");
+    assert_eq!(client.publish("a", 1, 1), "inbound a q1 #1");
 
-    let mut client = with_maximum(1);
+    let mut client = client_with_receive_maximum(1);
     client.publish("a", 2, 1);
-    client.accept(1);
+    client.accept_publish(1);
     client.close();
     client.reconnect();
-    // The PUBREL of the first one is still to come, and takes no place.
-    assert_eq!(client.publish("a", 2, 2), "arrives a q2 #2");
+    // The first message still awaits its PUBREL, but uses no slot on the new connection.
+    assert_eq!(client.publish("a", 2, 2), "inbound a q2 #2");
 }
 
 #[test]
-fn what_an_earlier_connection_left_makes_no_room_when_it_goes() {
-    let mut client = with_maximum(2);
+fn pubrel_for_earlier_connection_adds_no_slots() {
+    let mut client = client_with_receive_maximum(2);
     for id in [1, 2] {
         client.publish("a", 2, id);
-        client.accept(id);
+        client.accept_publish(id);
     }
     client.close();
     client.reconnect();
@@ -122,24 +128,24 @@ fn what_an_earlier_connection_left_makes_no_room_when_it_goes() {
     client.pubrel(2);
     client.publish("a", 2, 3);
     client.publish("a", 2, 4);
-    assert_eq!(client.publish("a", 2, 5), EXCEEDED);
+    assert_eq!(client.publish("a", 2, 5), EXCEEDED_TRACE);
 }
 
 #[test]
-fn what_is_sent_again_takes_a_place_again() {
-    let mut client = with_maximum(2);
+fn retransmission_after_reconnect_uses_slot() {
+    let mut client = client_with_receive_maximum(2);
     client.publish("a", 2, 1);
-    client.accept(1);
+    client.accept_publish(1);
     client.close();
     client.reconnect();
     assert_eq!(client.publish("a", 2, 1), "PUBREC #1");
-    assert_eq!(client.publish("a", 2, 2), "arrives a q2 #2");
-    assert_eq!(client.publish("a", 2, 3), EXCEEDED);
+    assert_eq!(client.publish("a", 2, 2), "inbound a q2 #2");
+    assert_eq!(client.publish("a", 2, 3), EXCEEDED_TRACE);
 }
 
 #[test]
-fn pubrel_before_pubrec_makes_no_room() {
-    let mut client = with_maximum(1);
+fn pubrel_before_pubrec_is_a_protocol_error() {
+    let mut client = client_with_receive_maximum(1);
     client.publish("a", 2, 1);
     assert_eq!(
         client.pubrel(1),
@@ -148,10 +154,10 @@ fn pubrel_before_pubrec_makes_no_room() {
 }
 
 #[test]
-fn version_3_has_as_many_as_there_are_packet_ids() {
+fn v3_is_limited_by_number_of_packet_ids() {
     let mut client = v3().open();
     for id in 1..=u16::MAX {
-        assert_eq!(client.publish("a", 1, id), format!("arrives a q1 #{id}"));
+        assert_eq!(client.publish("a", 1, id), format!("inbound a q1 #{id}"));
     }
     assert_eq!(
         client.publish("a", 1, 1),

@@ -1,19 +1,23 @@
-//! What a client has not acknowledged, and gets again when it is back.
+//! Tests of retransmitting unacknowledged messages after a client reconnects, and of message
+//! expiry.
+//!
+//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
+//! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
 
-use super::harness::{Setup, parcel, v3, v5};
+use super::harness::{ClientBuilder, test_message, v3, v5};
 use crate::reason::ReasonCode;
 
-fn both() -> [Setup; 2] {
+fn v3_and_v5() -> [ClientBuilder; 2] {
     [v3(), v5()]
 }
 
 #[test]
-fn the_same_ids_in_the_same_order() {
-    for setup in both() {
-        let mut client = setup.open();
-        client.deliver(&parcel("a", 1));
-        client.deliver(&parcel("b", 2));
-        client.deliver(&parcel("c", 1));
+fn retransmission_keeps_ids_and_order() {
+    for builder in v3_and_v5() {
+        let mut client = builder.open();
+        client.deliver(&test_message("a", 1));
+        client.deliver(&test_message("b", 2));
+        client.deliver(&test_message("c", 1));
         client.close();
         for _ in 0..3 {
             assert_eq!(
@@ -26,9 +30,9 @@ fn the_same_ids_in_the_same_order() {
 }
 
 #[test]
-fn what_was_acknowledged_does_not_come_again() {
-    for setup in both() {
-        let mut client = setup.open();
+fn acked_messages_are_not_retransmitted() {
+    for builder in v3_and_v5() {
+        let mut client = builder.open();
         client.deliver_all(&["a", "b", "c"], 1);
         client.puback(2);
         client.close();
@@ -40,9 +44,9 @@ fn what_was_acknowledged_does_not_come_again() {
 }
 
 #[test]
-fn after_pubrec_comes_pubrel_alone() {
-    for setup in both() {
-        let mut client = setup.open();
+fn only_pubrel_is_retransmitted_after_pubrec() {
+    for builder in v3_and_v5() {
+        let mut client = builder.open();
         client.deliver_all(&["a", "b"], 2);
         assert_eq!(client.pubrec(1), "PUBREL #1");
         client.close();
@@ -56,9 +60,9 @@ fn after_pubrec_comes_pubrel_alone() {
 }
 
 #[test]
-fn a_second_pubrec_gets_a_second_pubrel() {
+fn duplicate_pubrec_gets_another_pubrel() {
     let mut client = v5().open();
-    client.deliver(&parcel("a", 2));
+    client.deliver(&test_message("a", 2));
     assert_eq!(client.pubrec(1), "PUBREL #1");
     assert_eq!(client.pubrec(1), "PUBREL #1");
     assert_eq!(client.pubcomp(1), "");
@@ -66,97 +70,100 @@ fn a_second_pubrec_gets_a_second_pubrel() {
 }
 
 #[test]
-fn pubrec_of_what_is_not_there() {
+fn pubrec_for_unknown_id_gets_not_found() {
     let mut client = v5().open();
     assert_eq!(client.pubrec(9), "PUBREL #9 (packet identifier not found)");
     assert_eq!(client.pubrec_with(9, ReasonCode::UnspecifiedError), "");
-    client.deliver(&parcel("a", 1));
+    client.deliver(&test_message("a", 1));
     assert_eq!(client.pubrec(9), "PUBREL #9 (packet identifier not found)");
     assert_eq!(client.pubrec_with(9, ReasonCode::UnspecifiedError), "");
 }
 
 #[test]
-fn a_refused_message_does_not_come_again() {
+fn message_rejected_by_client_is_not_retransmitted() {
     let mut client = v5().open();
-    client.deliver(&parcel("a", 2));
+    client.deliver(&test_message("a", 2));
     client.pubrec_with(1, ReasonCode::QuotaExceeded);
     client.close();
     assert_eq!(client.reconnect(), "");
 }
 
 #[test]
-fn old_messages_come_before_new_ones() {
+fn retransmissions_precede_queued_messages() {
     for qos in 1..3 {
         let mut client = v5().open();
-        client.deliver(&parcel("a", qos));
+        client.deliver(&test_message("a", qos));
         client.close();
-        client.deliver(&parcel("b", qos));
+        client.deliver(&test_message("b", qos));
         assert_eq!(client.attach(), None);
-        // Before the CONNACK there is nothing that may be sent.
-        assert_eq!(client.deliver(&parcel("c", qos)), "queued");
+        // Nothing may be sent before the CONNACK.
+        assert_eq!(client.deliver(&test_message("c", qos)), "queued");
         assert_eq!(
-            client.room(usize::MAX),
+            client.set_outbox_capacity(usize::MAX),
             format!("PUBLISH a q{qos} #1 dup; PUBLISH b q{qos} #2; PUBLISH c q{qos} #3")
         );
     }
 }
 
 #[test]
-fn a_new_message_waits_for_what_is_to_be_sent_again() {
+fn new_message_waits_for_retransmissions() {
     for qos in 1..3 {
         let mut client = v5().open();
-        client.deliver(&parcel("a", qos));
+        client.deliver(&test_message("a", qos));
         client.close();
         assert_eq!(client.attach(), None);
-        assert_eq!(client.deliver(&parcel("b", qos)), "queued");
+        assert_eq!(client.deliver(&test_message("b", qos)), "queued");
         assert_eq!(
-            client.room(usize::MAX),
+            client.set_outbox_capacity(usize::MAX),
             format!("PUBLISH a q{qos} #1 dup; PUBLISH b q{qos} #2")
         );
     }
 }
 
 #[test]
-fn an_acknowledgement_may_come_before_the_message_does_again() {
+fn ack_may_arrive_before_retransmission() {
     let mut client = v5().open();
     client.deliver_all(&["a", "b"], 1);
-    client.deliver(&parcel("c", 2));
+    client.deliver(&test_message("c", 2));
     client.close();
     assert_eq!(client.attach(), None);
-    client.wire.room = 0;
+    client.outbox.capacity = 0;
     assert_eq!(client.puback(1), "");
     assert_eq!(client.pubrec(3), "PUBREL #3");
-    assert_eq!(client.room(9), "PUBLISH b q1 #2 dup; PUBREL #3");
+    assert_eq!(
+        client.set_outbox_capacity(9),
+        "PUBLISH b q1 #2 dup; PUBREL #3"
+    );
     assert_eq!(client.session().inflight_messages(), 2);
 }
 
 #[test]
-fn qos_0_does_not_come_again() {
+fn qos0_is_not_retransmitted() {
     let mut client = v5().open();
-    client.deliver(&parcel("a", 0));
+    client.deliver(&test_message("a", 0));
     client.close();
     assert_eq!(client.reconnect(), "");
 }
 
 #[test]
-fn ids_in_use_are_not_given_to_new_messages() {
+fn packet_ids_in_use_are_not_reassigned() {
     let mut client = v5().open();
     client.deliver_all(&["a", "b"], 1);
     client.puback(1);
     client.close();
     client.reconnect();
-    assert_eq!(client.deliver(&parcel("c", 1)), "PUBLISH c q1 #3");
+    assert_eq!(client.deliver(&test_message("c", 1)), "PUBLISH c q1 #3");
 }
 
 #[test]
-fn all_that_belongs_to_a_message_comes_again() {
+fn retransmission_keeps_retain_expiry_and_subscription_ids() {
     let mut client = v5().open();
-    let whole = parcel("a", 1)
+    let message = test_message("a", 1)
         .retained()
-        .ids(&[3, 4])
-        .expires(client.in_s(10));
+        .subscription_ids(&[3, 4])
+        .expires(client.time_after_s(10));
     assert_eq!(
-        client.deliver(&whole),
+        client.deliver(&message),
         "PUBLISH a q1 #1 retain expiry 10 ids [3, 4]"
     );
     client.close();
@@ -168,11 +175,14 @@ fn all_that_belongs_to_a_message_comes_again() {
 }
 
 #[test]
-fn all_that_belongs_to_a_message_waits_with_it() {
+fn queued_message_keeps_retain_expiry_and_subscription_ids() {
     let mut client = v5().open();
     client.close();
-    let whole = parcel("a", 1).retained().ids(&[3]).expires(client.in_s(10));
-    client.deliver(&whole);
+    let message = test_message("a", 1)
+        .retained()
+        .subscription_ids(&[3])
+        .expires(client.time_after_s(10));
+    client.deliver(&message);
     client.wait_s(4);
     assert_eq!(
         client.reconnect(),
@@ -181,24 +191,28 @@ fn all_that_belongs_to_a_message_waits_with_it() {
 }
 
 #[test]
-fn a_client_may_come_back_with_another_version() {
+fn retransmission_uses_version_of_new_connection() {
     let mut client = v5().open();
-    client.deliver(&parcel("a", 1).ids(&[3]).expires(client.in_s(10)));
-    client.wire.sizes.clear();
+    client.deliver(
+        &test_message("a", 1)
+            .subscription_ids(&[3])
+            .expires(client.time_after_s(10)),
+    );
+    client.outbox.sizes.clear();
     client.close();
-    client.reconnect_as(|connect| connect.version = crate::version::Version::V3_1_1);
-    assert_eq!(client.wire.sizes, [7]);
+    client.reconnect_with(|connect| connect.version = crate::version::Version::V3_1_1);
+    assert_eq!(client.outbox.sizes, [7]);
 }
 
 #[test]
-fn time_that_passed_is_taken_off_the_expiry() {
+fn elapsed_time_is_subtracted_from_expiry() {
     let mut client = v5().open();
-    let message = parcel("a", 0).expires(client.in_s(10));
-    for (millis, left) in [(0, 10), (1, 10), (999, 9), (8_000, 1), (999, 1)] {
+    let message = test_message("a", 0).expires(client.time_after_s(10));
+    for (millis, remaining_s) in [(0, 10), (1, 10), (999, 9), (8_000, 1), (999, 1)] {
         client.wait_ms(millis);
         assert_eq!(
             client.deliver(&message),
-            format!("PUBLISH a q0 expiry {left}")
+            format!("PUBLISH a q0 expiry {remaining_s}")
         );
     }
     client.wait_ms(1);
@@ -206,28 +220,28 @@ fn time_that_passed_is_taken_off_the_expiry() {
 }
 
 #[test]
-fn a_message_may_expire_while_it_waits() {
+fn queued_message_may_expire() {
     for qos in 0..3 {
         let mut client = v5().open();
-        client.room(0);
-        let message = parcel("a", qos).expires(client.in_s(10));
+        client.set_outbox_capacity(0);
+        let message = test_message("a", qos).expires(client.time_after_s(10));
         client.deliver(&message);
         client.wait_ms(9_999);
         assert_eq!(client.deliver(&message), "queued");
         client.wait_ms(1);
         assert_eq!(client.deliver(&message), "dropped, Expired");
-        assert_eq!(client.room(9), "");
+        assert_eq!(client.set_outbox_capacity(9), "");
         assert_eq!(client.session().queued_messages(), 0);
     }
 }
 
 #[test]
-fn a_message_may_expire_while_nobody_is_there() {
+fn message_may_expire_while_client_is_offline() {
     let mut client = v5().open();
     client.close();
-    let message = parcel("a", 1).expires(client.in_s(10));
+    let message = test_message("a", 1).expires(client.time_after_s(10));
     client.deliver(&message);
-    client.deliver(&parcel("b", 1));
+    client.deliver(&test_message("b", 1));
     client.wait_s(10);
     assert_eq!(client.deliver(&message), "dropped, Expired");
     let sent = client.reconnect();
@@ -235,9 +249,9 @@ fn a_message_may_expire_while_nobody_is_there() {
 }
 
 #[test]
-fn what_was_sent_once_does_not_expire() {
+fn inflight_message_does_not_expire() {
     let mut client = v5().open();
-    client.deliver(&parcel("a", 1).expires(client.in_s(10)));
+    client.deliver(&test_message("a", 1).expires(client.time_after_s(10)));
     client.close();
     client.wait_s(50);
     assert_eq!(client.reconnect(), "PUBLISH a q1 #1 dup expiry 1");

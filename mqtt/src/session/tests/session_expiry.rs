@@ -1,29 +1,38 @@
-//! How long a session outlives its connection.
+//! Tests of the Session Expiry Interval, which sets how long a session outlives its connection, and
+//! of the preconditions for resuming a session.
+//!
+//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
+//! is none.
+//! `detached` means that the session is waiting for a reconnect, and `ended` that it is gone.
 
-use super::harness::{Client, parcel, v3, v5};
-use crate::moment::MonotonicTime;
+use super::harness::{Client, test_message, v3, v5};
 use crate::reason::ReasonCode;
 use crate::session::DisconnectReason;
+use crate::time::MonotonicTime;
 
-const REFUSED: &str = "DISCONNECT (protocol error); close (protocol error)";
+const PROTOCOL_ERROR_TRACE: &str = "DISCONNECT (protocol error); close (protocol error)";
 
-fn expiring(seconds: u32) -> Client {
-    v5().with(|connect| connect.session_expiry_s = Some(seconds))
+fn client_with_expiry(seconds: u32) -> Client {
+    v5().with_connect(|connect| connect.session_expiry_s = Some(seconds))
         .open()
 }
 
 #[test]
-fn without_an_expiry_it_ends_with_the_connection() {
-    assert_eq!(expiring(0).close(), "ended");
-    let mut client = v5().with(|connect| connect.session_expiry_s = None).open();
+fn session_without_expiry_ends_with_connection() {
+    assert_eq!(client_with_expiry(0).close(), "ended");
+    let mut client = v5()
+        .with_connect(|connect| connect.session_expiry_s = None)
+        .open();
     assert_eq!(client.close(), "ended");
-    let mut client = v3().with(|connect| connect.clean_start = true).open();
+    let mut client = v3()
+        .with_connect(|connect| connect.clean_start = true)
+        .open();
     assert_eq!(client.close(), "ended");
 }
 
 #[test]
-fn it_ends_when_nobody_comes_back() {
-    let mut client = expiring(10);
+fn session_expires_without_reconnect() {
+    let mut client = client_with_expiry(10);
     assert_eq!(client.close(), "detached");
     assert!(!client.session().is_attached());
     assert_eq!(client.wait_ms(9_999), "");
@@ -31,8 +40,8 @@ fn it_ends_when_nobody_comes_back() {
 }
 
 #[test]
-fn it_does_not_end_while_the_client_is_there() {
-    let mut client = expiring(10);
+fn session_does_not_expire_while_connected() {
+    let mut client = client_with_expiry(10);
     assert_eq!(client.wait_s(100), "");
     client.close();
     client.wait_s(9);
@@ -45,31 +54,33 @@ fn it_does_not_end_while_the_client_is_there() {
 }
 
 #[test]
-fn version_3_has_the_expiry_of_the_broker() {
-    let mut client = v3().limits(|limits| limits.session_expiry_v3_s = 60).open();
+fn v3_uses_broker_configured_expiry() {
+    let mut client = v3()
+        .with_limits(|limits| limits.session_expiry_v3_s = 60)
+        .open();
     client.close();
     assert_eq!(client.wait_s(59), "");
     assert_eq!(client.wait_s(1), "ended");
 }
 
 #[test]
-fn the_broker_has_the_last_word() {
-    for setup in [
+fn expiry_is_capped_by_broker_maximum() {
+    for builder in [
         v3(),
-        v5().with(|connect| connect.session_expiry_s = Some(u32::MAX)),
+        v5().with_connect(|connect| connect.session_expiry_s = Some(u32::MAX)),
     ] {
-        let client = setup
-            .limits(|limits| limits.session_expiry_max_s = 60)
+        let client = builder
+            .with_limits(|limits| limits.session_expiry_max_s = 60)
             .open();
         assert_eq!(client.session().session_expiry_s(), 60);
     }
 }
 
 #[test]
-fn for_ever_is_for_ever() {
+fn maximum_interval_never_expires() {
     let mut client = v5()
-        .with(|connect| connect.session_expiry_s = Some(u32::MAX))
-        .limits(|limits| limits.session_expiry_max_s = u32::MAX)
+        .with_connect(|connect| connect.session_expiry_s = Some(u32::MAX))
+        .with_limits(|limits| limits.session_expiry_max_s = u32::MAX)
         .open();
     client.close();
     assert_eq!(client.session().next_timeout(), MonotonicTime::NEVER);
@@ -77,94 +88,103 @@ fn for_ever_is_for_ever() {
 }
 
 #[test]
-fn one_second_less_than_for_ever_is_not() {
+fn interval_just_below_maximum_expires() {
     let mut client = v5()
-        .with(|connect| connect.session_expiry_s = Some(u32::MAX - 1))
-        .limits(|limits| limits.session_expiry_max_s = u32::MAX)
+        .with_connect(|connect| connect.session_expiry_s = Some(u32::MAX - 1))
+        .with_limits(|limits| limits.session_expiry_max_s = u32::MAX)
         .open();
     client.close();
     assert_eq!(client.wait_s(u64::from(u32::MAX) - 1), "ended");
 }
 
 #[test]
-fn disconnect_may_change_it() {
-    let mut client = expiring(10);
-    assert_eq!(client.disconnect_expiring(20), "close (success)");
+fn disconnect_may_change_expiry() {
+    let mut client = client_with_expiry(10);
+    assert_eq!(client.disconnect_with_expiry(20), "close (success)");
     client.close();
     assert_eq!(client.wait_s(19), "");
     assert_eq!(client.wait_s(1), "ended");
 }
 
 #[test]
-fn disconnect_may_end_it() {
-    let mut client = expiring(10);
-    client.disconnect_expiring(0);
+fn disconnect_with_zero_expiry_ends_session() {
+    let mut client = client_with_expiry(10);
+    client.disconnect_with_expiry(0);
     assert_eq!(client.close(), "ended");
 }
 
 #[test]
-fn disconnect_is_held_to_the_cap_too() {
+fn expiry_in_disconnect_is_capped() {
     let mut client = v5()
-        .limits(|limits| limits.session_expiry_max_s = 100)
+        .with_limits(|limits| limits.session_expiry_max_s = 100)
         .open();
-    client.disconnect_expiring(1000);
+    client.disconnect_with_expiry(1000);
     client.close();
     assert_eq!(client.wait_s(100), "ended");
 }
 
 #[test]
-fn disconnect_cannot_keep_what_was_to_end() {
-    assert_eq!(expiring(0).disconnect_expiring(1), REFUSED);
-    assert_eq!(expiring(0).disconnect_expiring(u32::MAX), REFUSED);
-    assert_eq!(expiring(0).disconnect_expiring(0), "close (success)");
+fn disconnect_cannot_raise_expiry_from_zero() {
+    assert_eq!(
+        client_with_expiry(0).disconnect_with_expiry(1),
+        PROTOCOL_ERROR_TRACE
+    );
+    assert_eq!(
+        client_with_expiry(0).disconnect_with_expiry(u32::MAX),
+        PROTOCOL_ERROR_TRACE
+    );
+    assert_eq!(
+        client_with_expiry(0).disconnect_with_expiry(0),
+        "close (success)"
+    );
 }
 
 #[test]
-fn a_broker_that_keeps_no_session_takes_every_disconnect() {
+fn expiry_in_disconnect_is_accepted_when_broker_maximum_is_zero() {
     let mut client = v5()
-        .with(|connect| connect.will = Some(super::harness::will("w", 0)))
-        .limits(|limits| limits.session_expiry_max_s = 0)
+        .with_connect(|connect| connect.will = Some(super::harness::will("w", 0)))
+        .with_limits(|limits| limits.session_expiry_max_s = 0)
         .open();
-    assert_eq!(client.disconnect_expiring(100), "close (success)");
+    assert_eq!(client.disconnect_with_expiry(100), "close (success)");
     assert_eq!(client.close(), "ended");
 }
 
 #[test]
-fn the_next_connection_has_an_expiry_of_its_own() {
-    let mut client = expiring(10);
+fn reconnect_replaces_expiry() {
+    let mut client = client_with_expiry(10);
     client.close();
-    client.reconnect_as(|connect| connect.session_expiry_s = Some(30));
+    client.reconnect_with(|connect| connect.session_expiry_s = Some(30));
     client.close();
     assert_eq!(client.wait_s(29), "");
     assert_eq!(client.wait_s(1), "ended");
 }
 
 #[test]
-fn the_broker_may_end_it() {
-    let end = DisconnectReason {
+fn broker_can_end_session_in_any_state() {
+    let end_session = DisconnectReason {
         ends_session: true,
         ..DisconnectReason::new(ReasonCode::AdministrativeAction)
     };
-    let mut attached = expiring(10);
-    attached.farewell(&end);
+    let mut attached = client_with_expiry(10);
+    attached.server_disconnect(&end_session);
     assert_eq!(attached.close(), "ended");
 
-    let mut closing = expiring(10);
+    let mut closing = client_with_expiry(10);
     closing.disconnect(ReasonCode::Success);
-    assert_eq!(closing.farewell(&end), "");
+    assert_eq!(closing.server_disconnect(&end_session), "");
     assert_eq!(closing.close(), "ended");
 
-    let mut detached = expiring(10);
+    let mut detached = client_with_expiry(10);
     detached.close();
-    assert_eq!(detached.farewell(&end), "ended");
+    assert_eq!(detached.server_disconnect(&end_session), "ended");
 }
 
 #[test]
-fn a_farewell_to_nobody_changes_nothing() {
-    let mut client = expiring(10);
+fn server_disconnect_does_not_affect_detached_session() {
+    let mut client = client_with_expiry(10);
     client.close();
     assert_eq!(
-        client.farewell(&DisconnectReason::new(ReasonCode::ServerShuttingDown)),
+        client.server_disconnect(&DisconnectReason::new(ReasonCode::ServerShuttingDown)),
         ""
     );
     assert_eq!(client.wait_s(9), "");
@@ -172,11 +192,11 @@ fn a_farewell_to_nobody_changes_nothing() {
 }
 
 #[test]
-fn nothing_is_kept_for_a_session_that_has_nothing() {
-    let mut client = expiring(10);
-    client.deliver(&parcel("a", 1));
+fn detached_session_frees_empty_state() {
+    let mut client = client_with_expiry(10);
+    client.deliver(&test_message("a", 1));
     client.publish("a", 2, 1);
-    client.accept(1);
+    client.accept_publish(1);
     client.puback(1);
     client.pubrel(1);
     client.close();
@@ -186,31 +206,33 @@ fn nothing_is_kept_for_a_session_that_has_nothing() {
 
 #[test]
 #[should_panic(expected = "wants a new session")]
-fn a_client_that_wants_a_new_session_does_not_get_the_old_one() {
-    let mut client = expiring(10);
+fn attach_with_clean_start_panics() {
+    let mut client = client_with_expiry(10);
     client.close();
-    let opening = v5().opening();
-    let _ = client.session.as_mut().unwrap().attach(opening, client.now);
+    let params = v5().connect_params();
+    let _ = client.session.as_mut().unwrap().attach(params, client.now);
 }
 
 #[test]
 #[should_panic(expected = "another client")]
-fn a_session_belongs_to_one_client() {
-    let mut client = expiring(10);
+fn attach_with_other_client_id_panics() {
+    let mut client = client_with_expiry(10);
     client.close();
-    let opening = v5()
-        .with(|connect| {
+    let params = v5()
+        .with_connect(|connect| {
             connect.clean_start = false;
             connect.client_id = "d";
         })
-        .opening();
-    let _ = client.session.as_mut().unwrap().attach(opening, client.now);
+        .connect_params();
+    let _ = client.session.as_mut().unwrap().attach(params, client.now);
 }
 
 #[test]
 #[should_panic(expected = "still connected")]
-fn a_session_has_one_connection() {
-    let mut client = expiring(10);
-    let opening = v5().with(|connect| connect.clean_start = false).opening();
-    let _ = client.session.as_mut().unwrap().attach(opening, client.now);
+fn attach_while_connected_panics() {
+    let mut client = client_with_expiry(10);
+    let params = v5()
+        .with_connect(|connect| connect.clean_start = false)
+        .connect_params();
+    let _ = client.session.as_mut().unwrap().attach(params, client.now);
 }

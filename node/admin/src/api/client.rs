@@ -1,90 +1,106 @@
-//! Clients of all nodes, what they want, and who may not be one.
+//! Admin API types for MQTT clients, routes and bans.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Some of all clients, in the order of their ids.
+/// One page of the cluster's MQTT clients, sorted by client ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClientPage {
+    /// The clients on this page.
     pub clients: Vec<ClientInfo>,
-    /// Of all pages.
+    /// Total number of clients across all pages.
     pub total: u64,
-    /// What the next page begins with; none on the last one.
+    /// Value of `from` for the next page; null on the last page.
     pub next: Option<String>,
 }
 
+/// An MQTT client and the node that serves it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClientInfo {
+    /// MQTT client ID.
     pub id: String,
-    /// The name of the node that serves it.
+    /// Name of the node that owns the client's session.
     pub node: String,
-    /// None while that node does not answer.
+    /// Session details; null if the owning node did not report them.
     pub session: Option<SessionInfo>,
 }
 
+/// A client's session, as reported by the node that owns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SessionInfo {
+    /// Whether the client is currently connected.
     pub connected: bool,
-    /// None for a client that is not connected.
+    /// Remote address and port; null if the client is offline.
     pub address: Option<String>,
+    /// Authenticated user name; null for an anonymous client.
     pub user: Option<String>,
-    /// The version of MQTT.
+    /// MQTT protocol version, such as `5.0`.
     pub protocol: String,
-    /// How long it may be silent while it is connected; 0 if for ever.
+    /// Seconds of inactivity after which the client is disconnected; 0 means no timeout.
     pub keepalive_timeout_s: u32,
-    /// How long the session outlives its connection.
+    /// Session expiry interval: seconds for which the session outlives its connection.
     pub expiry_s: u32,
+    /// Number of subscriptions.
     pub subscriptions: u64,
-    /// Messages that wait until the client takes them.
+    /// Number of messages queued for delivery to the client.
     pub queued: u64,
-    /// Messages that it has not acknowledged.
+    /// Number of messages sent to the client but not yet acknowledged.
     pub inflight: u64,
-    /// The first of its topic filters; only where one client is shown.
+    /// Subscribed topic filters, possibly truncated. Only populated for a single client.
     pub filters: Vec<String>,
 }
 
-/// Some of all topic filters that anybody has subscribed to, in their order.
+/// One page of the cluster's routes, sorted by topic filter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RoutePage {
+    /// The routes on this page.
     pub routes: Vec<RouteInfo>,
-    /// Routes of all pages, one for each filter and node.
+    /// Total number of routes across all pages, counting each filter once per node.
     pub total: u64,
-    /// What the next page begins with; none on the last one.
+    /// Value of `from` for the next page; null on the last page.
     pub next: Option<String>,
 }
 
+/// A topic filter and the nodes that matching messages are forwarded to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RouteInfo {
+    /// MQTT topic filter.
     pub filter: String,
-    /// The nodes whose clients have subscribed to it.
+    /// Names of the nodes that have subscribers for this filter.
     pub nodes: Vec<String>,
 }
 
-/// Some of all bans, in their order.
+/// One page of the active bans, sorted by subject.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BanPage {
+    /// The bans on this page.
     pub bans: Vec<BanInfo>,
+    /// Total number of active bans across all pages.
     pub total: u64,
-    /// What the next page begins with; none on the last one.
+    /// Value of `from` for the next page; null on the last page.
     pub next: Option<String>,
 }
 
+/// A ban that prevents matching clients from connecting to any node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BanInfo {
-    /// `client:ID`, `user:NAME` or `address:IP`.
-    pub who: String,
+    /// What is banned: `client:ID`, `user:NAME` or `address:IP`.
+    pub subject: String,
+    /// Reason given by the operator; may be empty.
     pub reason: String,
-    /// RFC 3339; none if it holds until it is lifted.
+    /// Expiry time in RFC 3339 format; null if the ban lasts until it is removed.
     pub until: Option<String>,
 }
 
+/// Request to add a ban.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BanRequest {
-    /// `client:ID`, `user:NAME` or `address:IP`.
-    pub who: String,
+    /// What to ban: `client:ID`, `user:NAME` or `address:IP`.
+    pub subject: String,
+    /// Free-form reason, shown when bans are listed.
     #[serde(default)]
     pub reason: String,
-    /// How long it holds, in seconds; without it until it is lifted.
+    /// Duration of the ban in seconds. If omitted, it lasts until it is removed.
     pub ttl_s: Option<u64>,
 }

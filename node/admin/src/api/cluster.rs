@@ -1,87 +1,119 @@
-//! The cluster as one node sees it.
+//! Admin API types for cluster status and membership.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The status of the cluster, as seen by the responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterStatus {
+    /// Name of the cluster (`cluster.name`).
     pub cluster_name: String,
-    /// Absent until the node is in a cluster.
+    /// Unique ID of the cluster; null if this node is not in a cluster.
     pub cluster_id: Option<String>,
-    /// The leader's node name, if one is known.
+    /// Name of the Raft leader; null if none is known.
     pub leader: Option<String>,
+    /// Current Raft term; 0 if unknown.
     pub term: u64,
+    /// Availability of the voting cores.
     pub quorum: Quorum,
-    /// No quorum confirmed this answer: it is what the node saw last.
+    /// True if no leader or no quorum is reachable, so the status may be out of date.
     pub stale: bool,
+    /// All members, sorted by name.
     pub nodes: Vec<NodeStatus>,
+    /// The responding node.
     pub this_node: ThisNode,
 }
 
+/// How many voting cores are reachable, and how many are required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Quorum {
-    /// Voters that answer.
+    /// Number of voters that responded.
     pub alive: u32,
+    /// Total number of voters.
     pub voters: u32,
-    /// Voters that must answer for the cluster to decide anything.
+    /// Number of voters required to commit changes (a majority).
     pub needed: u32,
 }
 
+/// The status of one cluster member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeStatus {
+    /// Node name, as `name@host`.
     pub name: String,
+    /// Unique node ID.
     pub id: String,
+    /// Roles of the node: `core`, `replicant` or both.
     pub roles: Vec<String>,
+    /// Raft role of a core, or readiness of a replicant.
     pub state: NodeState,
-    /// The last revision that the node is known to have applied.
+    /// Last revision (Raft log index) that the node has applied; null if it did not respond.
     pub revision: Option<u64>,
-    /// How many revisions it is behind.
+    /// Number of revisions it trails the most advanced node by; null if it did not respond.
     pub lag: Option<u64>,
-    /// Connected clients; absent on a node that serves none.
+    /// Number of connected MQTT clients; null if the node runs no broker or did not respond.
     pub clients: Option<u64>,
+    /// Quorate version of the node.
     pub version: String,
-    /// Where the other nodes reach it.
+    /// Transport addresses at which other nodes reach it, separated by commas.
     pub address: String,
 }
 
+/// State of a member. A core is `leader`, `follower`, `learner` or `candidate`; a replicant is
+/// `ready`, `catching_up` or `fenced`. Either can be `down`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
+    /// A core that is the Raft leader.
     Leader,
+    /// A voting core that follows the leader.
     Follower,
+    /// A core that replicates the log but does not vote.
     Learner,
+    /// A core that is standing for election.
     Candidate,
+    /// A replicant that is up to date and serves clients.
     Ready,
+    /// A replicant whose copy of the cluster state is missing or far behind.
     CatchingUp,
+    /// A replicant whose lease may have expired. It acknowledges nothing until it rejoins.
     Fenced,
+    /// A node that is stopped or did not respond.
     Down,
 }
 
-/// The node that answers.
+/// The node that served the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ThisNode {
+    /// Node name, as `name@host`.
     pub name: String,
+    /// Unique node ID; empty if the node has none yet.
     pub id: String,
+    /// Membership phase of the node.
     pub phase: Phase,
-    /// What it is doing or waiting for, in words.
+    /// Human-readable description of what the node is doing or waiting for, if anything.
     pub detail: Option<String>,
 }
 
+/// Where a node is in the membership life cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// In no cluster.
+    /// Not in a cluster.
     Idle,
+    /// Joining a cluster.
     Joining,
+    /// A member of a cluster.
     Member,
+    /// Leaving its cluster.
     Leaving,
-    /// The cluster removed it; it can't return with the data that it has.
+    /// Left or was removed from its cluster; cannot rejoin with its old data.
     Removed,
 }
 
+/// Request to remove a node that is down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ForceLeaveRequest {
-    /// The node to remove, as `name@host`.
+    /// Name of the node to remove, as `name@host`.
     pub name: String,
 }

@@ -1,15 +1,18 @@
-//! The membership log.
+//! Admin API type for the cluster's membership history.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// One entry of the membership history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HistoryEvent {
+    /// Revision (Raft log index) at which the event was committed.
     pub revision: u64,
-    /// RFC 3339, by the clock of the leader that committed it.
+    /// Time in RFC 3339 format, according to the leader that committed the event.
     pub time: String,
-    pub what: String,
-    /// The node that asked for it: the one that was told so, or the leader for what it
-    /// does by itself.
+    /// Human-readable description of the event.
+    pub event: String,
+    /// Name of the node that requested the change, if known: the node that received the operator's
+    /// command, or the leader for automatic changes.
     pub by: Option<String>,
 }

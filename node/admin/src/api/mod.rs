@@ -1,15 +1,17 @@
-//! What goes over the wire, as JSON.
+//! JSON request and response types of the admin API, with one submodule per resource.
+//!
+//! Their doc comments become the descriptions in the OpenAPI document.
 
 mod client;
 mod cluster;
 mod discovery;
 mod history;
 mod node;
+mod operation;
 mod problem;
 mod secret;
 mod session;
 mod token;
-mod work;
 
 pub use client::{
     BanInfo, BanPage, BanRequest, ClientInfo, ClientPage, RouteInfo, RoutePage, SessionInfo,
@@ -20,8 +22,8 @@ pub use cluster::{
 pub use discovery::{DiscoveredAddress, DiscoveryRequest, DiscoveryStatus};
 pub use history::HistoryEvent;
 pub use node::JoinRequest;
+pub use operation::{Operation, OperationKind, OperationResult};
 pub use problem::{Code, Problem};
 pub use secret::Secret;
 pub use session::{BacklogInfo, PersistentSessionInfo, PersistentSessionPage};
 pub use token::{CreateTokenRequest, NewToken, TokenInfo, TokenRole, TokenState};
-pub use work::{Operation, OperationKind, OperationResult};

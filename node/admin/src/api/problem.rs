@@ -1,36 +1,38 @@
-//! The one form of all errors.
+//! The error type shared by the admin API and the CLI, and its mapping to HTTP statuses and process
+//! exit codes.
 
 use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use utoipa::ToSchema;
 
-/// What failed, what mends it, and which kind it is: the body of every answer
-/// that is not a success.
+/// The body of every error response: what failed, how to fix it, and its category.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize, ToSchema)]
 #[error("{error}")]
 pub struct Problem {
     /// What failed and why, on one line.
     pub error: String,
-    /// The command or the configuration key that mends it.
+    /// Suggested fix, such as a command or configuration key; null if there is none.
     pub hint: Option<String>,
+    /// Category of the error.
     pub code: Code,
 }
 
-/// The kinds of failure. Each is one exit code of the command line and one
-/// HTTP status.
+/// Category of an error. Each maps to one CLI exit code and one HTTP status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {
-    /// The request makes no sense.
+    /// The request is invalid.
     Usage,
-    /// The node or the cluster can't be reached.
+    /// The node or the cluster is unreachable.
     Unavailable,
+    /// An unexpected internal error occurred.
     Internal,
-    /// It took too long, or something else must end first.
+    /// The request timed out or conflicts with a running operation; it can be retried.
     TryAgain,
+    /// The operation is not permitted, or not in the current state.
     NotAllowed,
-    /// What the node is configured to be rules it out.
+    /// The node's configuration is invalid or does not allow the operation.
     Configuration,
 }
 
@@ -60,7 +62,7 @@ impl Code {
         Self::Configuration,
     ];
 
-    /// The exit code of a command that fails so, after BSD's `sysexits.h`.
+    /// Returns the CLI exit code, following BSD's `sysexits.h`.
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Usage => 64,
@@ -72,10 +74,10 @@ impl Code {
         }
     }
 
-    pub fn status(self) -> StatusCode {
+    pub fn http_status(self) -> StatusCode {
         match self {
             Self::Usage => StatusCode::BAD_REQUEST,
-            // Told apart by `Retry-After`, which only the latter has.
+            // Clients distinguish these by `Retry-After`, which is only set for `TryAgain`.
             Self::Unavailable | Self::TryAgain => StatusCode::SERVICE_UNAVAILABLE,
             Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             Self::NotAllowed => StatusCode::FORBIDDEN,
@@ -83,8 +85,8 @@ impl Code {
         }
     }
 
-    /// For an answer whose body is no [`Problem`]: something stands between.
-    pub(crate) fn of_status(status: StatusCode, has_retry_after: bool) -> Self {
+    /// Infers the code of a response whose body is not a [`Problem`], such as a proxy's error page.
+    pub(crate) fn from_status(status: StatusCode, has_retry_after: bool) -> Self {
         match status {
             StatusCode::SERVICE_UNAVAILABLE if has_retry_after => Self::TryAgain,
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::BAD_GATEWAY => Self::Unavailable,
@@ -107,18 +109,18 @@ mod tests {
     fn each_code_maps_to_a_status_and_back() {
         for code in Code::ALL {
             let retry_after = code == Code::TryAgain;
-            assert_eq!(Code::of_status(code.status(), retry_after), code);
+            assert_eq!(Code::from_status(code.http_status(), retry_after), code);
         }
     }
 
     #[test]
-    fn exit_codes_are_those_of_sysexits() {
+    fn exit_codes_follow_sysexits() {
         let codes = Code::ALL.map(Code::exit_code);
         assert_eq!(codes, [64, 69, 70, 75, 77, 78]);
     }
 
     #[test]
-    fn the_names_on_the_wire() {
+    fn codes_serialize_as_snake_case() {
         let names = Code::ALL.map(|code| serde_json::to_value(code).unwrap());
         let expected = [
             "usage",

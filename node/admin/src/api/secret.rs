@@ -1,12 +1,13 @@
-//! Text that must not end up in a log.
+//! A string wrapper that keeps secrets out of logs by redacting its `Debug` output.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A token's secret. It is shown only by [`Secret::expose`] and in the JSON of
-/// the one answer or request that carries it.
+/// The secret of a join token.
+///
+/// Only [`Secret::expose`] and JSON serialisation reveal it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(transparent)]
 #[schema(value_type = String)]

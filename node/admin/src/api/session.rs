@@ -1,40 +1,49 @@
-//! Sessions that the cluster keeps for clients that come back.
+//! Admin API types for persistent sessions, which the cluster stores so that they outlive their
+//! connections and nodes.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Some of all sessions that outlive their connections.
+/// One page of the cluster's persistent sessions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PersistentSessionPage {
+    /// The sessions on this page.
     pub sessions: Vec<PersistentSessionInfo>,
-    /// Of all pages.
+    /// Total number of persistent sessions.
     pub total: u64,
-    /// What the next page begins with; none on the last one.
+    /// Value of `from` for the next page; null on the last page.
     pub next: Option<String>,
 }
 
+/// A persistent session, or a shared subscription group whose messages are stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PersistentSessionInfo {
-    /// The id of its client.
+    /// MQTT client ID, or the `$share/GROUP/FILTER` of a group.
     pub client: String,
-    /// The node that its client is connected to; none if it is away.
+    /// Name of the node that the client is connected to; null if it is offline.
     pub node: Option<String>,
-    /// When the session is over if its client stays away, by RFC 3339; none while it is connected.
-    pub ends: Option<String>,
-    /// How many messages the cluster keeps that it is not past. Not all of them are for it.
-    pub behind: u64,
-    /// Those that are for it; none if that was not counted, or for a group.
-    pub waiting: Option<BacklogInfo>,
+    /// When the session expires unless the client reconnects, in RFC 3339 format; null if the
+    /// client is connected or the session never expires.
+    pub expires: Option<String>,
+    /// Number of messages in the message log after the session's cursors, including those that do
+    /// not match its subscriptions.
+    pub lag: u64,
+    /// The unconsumed messages that match its subscriptions; null for a group, or if they were not
+    /// counted.
+    pub backlog: Option<BacklogInfo>,
+    /// Number of subscriptions.
     pub subscriptions: u64,
-    /// The first of its topic filters; only where one session is shown.
+    /// Subscribed topic filters, possibly truncated. Only populated for a single session.
     pub filters: Vec<String>,
 }
 
-/// Messages that wait for a client, or that it has not acknowledged.
+/// Messages that are undelivered to, or unacknowledged by, a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BacklogInfo {
+    /// Number of messages.
     pub messages: u64,
+    /// Total size of the messages, in bytes.
     pub bytes: u64,
-    /// Not if there may be more.
-    pub is_all: bool,
+    /// False if counting stopped early, so that `messages` and `bytes` are lower bounds.
+    pub complete: bool,
 }

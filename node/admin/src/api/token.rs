@@ -1,10 +1,12 @@
-//! Tokens, which let nodes into the cluster.
+//! Admin API types for join tokens: expiring credentials that admit nodes to the cluster.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Secret;
 
+/// The role that a join token admits. A core token works once; a replicant token can be reused
+/// until it expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TokenRole {
@@ -12,42 +14,56 @@ pub enum TokenRole {
     Replicant,
 }
 
+/// Whether a join token can still admit a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TokenState {
+    /// The token can be used.
     Valid,
+    /// The token has admitted a core and cannot be used again.
     Used,
+    /// The token is past its expiry time.
     Expired,
 }
 
-/// A token without its secret, which the cluster does not keep.
+/// A join token without its secret, which the cluster does not store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenInfo {
+    /// Token ID, used to revoke it.
     pub id: String,
+    /// Role that the token admits.
     pub role: TokenRole,
-    /// RFC 3339.
+    /// Expiry time in RFC 3339 format.
     pub expires: String,
+    /// Name of the node on which the token was created.
     pub created_by: String,
+    /// Name of the core that used the token; null if unused, and for replicant tokens.
     pub used_by: Option<String>,
+    /// Whether the token can still be used.
     pub state: TokenState,
 }
 
-/// The only answer that holds a token's secret.
+/// A newly created join token. This is the only response that contains the secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NewToken {
+    /// Token ID, used to revoke it.
     pub id: String,
+    /// The secret token to give to the joining node.
     #[schema(value_type = String)]
     pub token: Secret,
+    /// Role that the token admits.
     pub role: TokenRole,
-    /// RFC 3339.
+    /// Expiry time in RFC 3339 format.
     pub expires: String,
 }
 
+/// Request to create a join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateTokenRequest {
+    /// Role that the token admits.
     pub role: TokenRole,
-    /// How long it is valid, in seconds.
+    /// Lifetime of the token in seconds.
     pub ttl_s: u64,
 }
 
@@ -56,9 +72,9 @@ mod tests {
     use crate::api::{JoinRequest, NewToken, Secret, TokenRole};
 
     #[test]
-    fn no_secret_in_debug_output() {
-        let token = Secret::new("hush");
-        let new = NewToken {
+    fn debug_output_redacts_secrets() {
+        let token = Secret::new("s3cret");
+        let new_token = NewToken {
             id: "t1".to_owned(),
             token: token.clone(),
             role: TokenRole::Core,
@@ -69,14 +85,14 @@ mod tests {
             token: Some(token),
             wipe: false,
         };
-        for text in [format!("{new:?}"), format!("{join:#?}")] {
-            assert!(!text.contains("hush") && text.contains("***"), "{text}");
+        for text in [format!("{new_token:?}"), format!("{join:#?}")] {
+            assert!(!text.contains("s3cret") && text.contains("***"), "{text}");
         }
     }
 
     #[test]
-    fn a_secret_is_plain_text_on_the_wire() {
-        let json = serde_json::to_string(&Secret::new("hush")).unwrap();
-        assert_eq!(json, "\"hush\"");
+    fn secret_serializes_as_plain_string() {
+        let json = serde_json::to_string(&Secret::new("s3cret")).unwrap();
+        assert_eq!(json, "\"s3cret\"");
     }
 }

@@ -1,4 +1,4 @@
-//! Questions about clients.
+//! `AdminClient` calls for MQTT clients, persistent sessions, routes and bans.
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -8,30 +8,31 @@ use crate::api::{
     BanPage, BanRequest, ClientInfo, ClientPage, PersistentSessionInfo, PersistentSessionPage,
     RoutePage,
 };
-use crate::client_control::PageRequest;
+use crate::client_service::PageRequest;
 
 impl AdminClient {
-    pub async fn list_clients(&self, span: &PageRequest) -> Result<ClientPage, ClientError> {
-        self.get(&paged("clients", span)).await
+    pub async fn list_clients(&self, page: &PageRequest) -> Result<ClientPage, ClientError> {
+        self.get(&page_path("clients", page)).await
     }
 
     pub async fn show_client(&self, id: &str) -> Result<ClientInfo, ClientError> {
-        self.get(&format!("/api/v1/clients/{}", encoded(id))).await
+        self.get(&format!("/api/v1/clients/{}", percent_encode(id)))
+            .await
     }
 
     pub async fn kick_client(&self, id: &str) -> Result<(), ClientError> {
-        self.delete(&format!("/api/v1/clients/{}", encoded(id)))
+        self.delete(&format!("/api/v1/clients/{}", percent_encode(id)))
             .await
     }
 
     pub async fn list_sessions(
         &self,
-        span: &PageRequest,
+        page: &PageRequest,
     ) -> Result<PersistentSessionPage, ClientError> {
-        self.get(&paged("sessions", span)).await
+        self.get(&page_path("sessions", page)).await
     }
 
-    pub async fn neediest_sessions(
+    pub async fn list_sessions_by_backlog(
         &self,
         limit: u32,
     ) -> Result<PersistentSessionPage, ClientError> {
@@ -40,48 +41,54 @@ impl AdminClient {
     }
 
     pub async fn show_session(&self, client: &str) -> Result<PersistentSessionInfo, ClientError> {
-        self.get(&format!("/api/v1/sessions/by-client/{}", encoded(client)))
-            .await
+        self.get(&format!(
+            "/api/v1/sessions/by-client/{}",
+            percent_encode(client)
+        ))
+        .await
     }
 
-    pub async fn list_routes(&self, span: &PageRequest) -> Result<RoutePage, ClientError> {
-        self.get(&paged("routes", span)).await
+    pub async fn list_routes(&self, page: &PageRequest) -> Result<RoutePage, ClientError> {
+        self.get(&page_path("routes", page)).await
     }
 
     pub async fn match_routes(
         &self,
         topic: &str,
-        span: &PageRequest,
+        page: &PageRequest,
     ) -> Result<RoutePage, ClientError> {
-        let path = paged("routes/match", span);
-        self.get(&format!("{path}&topic={}", encoded(topic))).await
+        let path = page_path("routes/match", page);
+        self.get(&format!("{path}&topic={}", percent_encode(topic)))
+            .await
     }
 
-    pub async fn list_bans(&self, span: &PageRequest) -> Result<BanPage, ClientError> {
-        self.get(&paged("bans", span)).await
+    pub async fn list_bans(&self, page: &PageRequest) -> Result<BanPage, ClientError> {
+        self.get(&page_path("bans", page)).await
     }
 
     pub async fn ban(&self, request: &BanRequest) -> Result<(), ClientError> {
         self.post("/api/v1/bans", request).await
     }
 
-    pub async fn unban(&self, who: &str) -> Result<(), ClientError> {
-        self.delete(&format!("/api/v1/bans/{}", encoded(who))).await
+    pub async fn unban(&self, subject: &str) -> Result<(), ClientError> {
+        self.delete(&format!("/api/v1/bans/{}", percent_encode(subject)))
+            .await
     }
 
     async fn delete(&self, path: &str) -> Result<(), ClientError> {
-        let answer = self.exchange(Method::DELETE, path, None, WRITE_TIMEOUT);
-        self.decode(&answer.await?)
+        let response = self.call(Method::DELETE, path, None, WRITE_TIMEOUT);
+        self.decode(&response.await?)
     }
 }
 
-fn paged(what: &str, span: &PageRequest) -> String {
-    let from = span.from.as_deref().map(encoded);
+/// Builds the path and query that request one page of `resource`.
+fn page_path(resource: &str, page: &PageRequest) -> String {
+    let from = page.from.as_deref().map(percent_encode);
     let from = from.map_or_else(String::new, |from| format!("&from={from}"));
-    format!("/api/v1/{what}?limit={}{from}", span.limit)
+    format!("/api/v1/{resource}?limit={}{from}", page.limit)
 }
 
-/// Ids, topics and names may have any letter in them.
-fn encoded(text: &str) -> String {
+/// Escapes a client ID, topic or name, which may contain any character, for use in a URL.
+fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

@@ -1,4 +1,4 @@
-//! Why a call failed, told so that a user knows what to do.
+//! Errors of the admin API client, and the error code and hint that the CLI shows for each.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,20 +13,20 @@ use crate::socket_path::PathTooLong;
 pub enum ClientError {
     #[error("no node is running at {}", socket.display())]
     NotRunning { socket: PathBuf },
-    #[error("nothing listens at {target}")]
-    NothingListens { target: String },
-    #[error("no permission to open {}", socket.display())]
+    #[error("connection refused by {target}")]
+    ConnectionRefused { target: String },
+    #[error("permission denied opening {}", socket.display())]
     PermissionDenied { socket: PathBuf },
     #[error(transparent)]
     PathTooLong(#[from] PathTooLong),
-    #[error("can't reach {target}: {source}")]
+    #[error("cannot reach {target}: {source}")]
     Unreachable { target: String, source: io::Error },
-    #[error("{target} did not answer within {after:?}")]
+    #[error("{target} did not respond within {after:?}")]
     TimedOut { target: String, after: Duration },
-    /// It answered, but not as a node does.
-    #[error("{target} gave no proper answer: {reason}")]
-    Broken { target: String, reason: String },
-    /// The node's own words.
+    /// The server's response was not valid HTTP or not the expected JSON.
+    #[error("invalid response from {target}: {reason}")]
+    InvalidResponse { target: String, reason: String },
+    /// An error response from the server.
     #[error(transparent)]
     Problem(Problem),
 }
@@ -34,13 +34,13 @@ pub enum ClientError {
 impl ClientError {
     fn code(&self) -> Code {
         match self {
-            Self::NotRunning { .. } | Self::NothingListens { .. } | Self::Unreachable { .. } => {
+            Self::NotRunning { .. } | Self::ConnectionRefused { .. } | Self::Unreachable { .. } => {
                 Code::Unavailable
             }
             Self::PermissionDenied { .. } => Code::NotAllowed,
             Self::PathTooLong(_) => Code::Configuration,
             Self::TimedOut { .. } => Code::TryAgain,
-            Self::Broken { .. } => Code::Internal,
+            Self::InvalidResponse { .. } => Code::Internal,
             Self::Problem(problem) => problem.code,
         }
     }
@@ -48,17 +48,15 @@ impl ClientError {
     fn hint(&self) -> Option<&'static str> {
         match self {
             Self::NotRunning { .. } => {
-                Some("start it with `quorate node start`, or say where its data is with --dir PATH")
+                Some("run `quorate node start`, or pass the node's data directory with --dir PATH")
             }
-            Self::NothingListens { .. } => {
-                Some("start the node, or compare with admin.bind in its configuration")
+            Self::ConnectionRefused { .. } => {
+                Some("start the node, or check admin.bind in its configuration")
             }
-            Self::PermissionDenied { .. } => Some("run this as the user that runs the node"),
+            Self::PermissionDenied { .. } => Some("run this command as the node's user"),
             Self::PathTooLong(_) => Some("use a data directory with a shorter path"),
-            Self::TimedOut { .. } => {
-                Some("`quorate cluster status` shows whether a quorum answers")
-            }
-            Self::Broken { .. } => Some("is that the admin address of a node?"),
+            Self::TimedOut { .. } => Some("run `quorate cluster status` to check for a quorum"),
+            Self::InvalidResponse { .. } => Some("check that this is a node's admin address"),
             Self::Unreachable { .. } | Self::Problem(_) => None,
         }
     }
@@ -66,11 +64,11 @@ impl ClientError {
 
 impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
-        let (code, hint, text) = (error.code(), error.hint(), error.to_string());
+        let (code, hint, message) = (error.code(), error.hint(), error.to_string());
         match (error, hint) {
             (ClientError::Problem(problem), _) => problem,
-            (_, Some(hint)) => Self::new(code, text).with_hint(hint),
-            (_, None) => Self::new(code, text),
+            (_, Some(hint)) => Self::new(code, message).with_hint(hint),
+            (_, None) => Self::new(code, message),
         }
     }
 }

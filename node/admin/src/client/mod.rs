@@ -1,8 +1,11 @@
-//! What the command line and tests talk to a node with.
+//! HTTP client for the admin API, used by the CLI and by tests.
+//!
+//! This file has the cluster, node and token calls, and `clients` has those about MQTT clients.
+//! `request` performs the HTTP exchange, `url` parses addresses and `error` defines the errors.
 
 mod clients;
 mod error;
-mod exchange;
+mod request;
 mod url;
 
 use std::path::PathBuf;
@@ -19,19 +22,21 @@ use crate::api::{
     HistoryEvent, JoinRequest, NewToken, Operation, Problem, TokenInfo,
 };
 
-/// Answered from the node's memory.
+/// Timeout for requests that only read state.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Needs a commit, and perhaps an election before it.
+/// Timeout for changes, which need a Raft commit and possibly an election first.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One node's admin API. Each call makes its own connection: they are few, and
-/// nothing is left behind between them.
+/// A client for one node's admin API.
+///
+/// Calls are infrequent, so each opens its own connection and no state is kept between them.
 #[derive(Debug, Clone)]
 pub struct AdminClient {
     target: Target,
 }
 
+/// Where the admin API listens.
 #[derive(Debug, Clone)]
 enum Target {
     Unix(PathBuf),
@@ -39,22 +44,22 @@ enum Target {
 }
 
 impl AdminClient {
-    /// The socket of a node on this machine.
+    /// Creates a client for the Unix socket of a local node.
     pub fn unix(socket: impl Into<PathBuf>) -> Self {
         Self {
             target: Target::Unix(socket.into()),
         }
     }
 
-    /// `http://HOST[:PORT]`; the port is 18083 unless given.
+    /// Creates a client for `http://HOST[:PORT]`. The port defaults to 18083.
     pub fn http(url: &str) -> Result<Self, UrlError> {
-        let authority = url::authority(url)?;
+        let authority = url::parse_authority(url)?;
         Ok(Self {
             target: Target::Tcp { authority },
         })
     }
 
-    /// Where the node is, for messages.
+    /// Returns the socket path or URL, for use in messages.
     pub fn address(&self) -> String {
         self.target.to_string()
     }
@@ -76,31 +81,32 @@ impl AdminClient {
     }
 
     pub async fn init(&self) -> Result<(), ClientError> {
-        self.post("/api/v1/node/init", &Nothing {}).await
+        self.post("/api/v1/node/init", &EmptyBody {}).await
     }
 
-    /// Whether the process answers.
+    /// Returns whether the liveness probe succeeds.
     pub async fn is_alive(&self) -> Result<bool, ClientError> {
         let (is_alive, _) = self.probe("/livez", READ_TIMEOUT).await?;
         Ok(is_alive)
     }
 
-    /// Whether the node is ready, and a line for each thing that this depends on.
+    /// Returns whether the node is ready, and a report with one line per health check.
     pub async fn readiness(&self) -> Result<(bool, String), ClientError> {
         self.probe("/readyz?verbose", READ_TIMEOUT).await
     }
 
-    /// Starts it; [`AdminClient::work`] tells how it goes.
+    /// Starts joining a cluster. Poll [`AdminClient::operation`] for progress.
     pub async fn join(&self, request: &JoinRequest) -> Result<(), ClientError> {
         self.post("/api/v1/node/join", request).await
     }
 
-    /// Starts it; [`AdminClient::work`] tells how it goes.
+    /// Starts leaving the cluster. Poll [`AdminClient::operation`] for progress.
     pub async fn leave(&self) -> Result<(), ClientError> {
-        self.post("/api/v1/node/leave", &Nothing {}).await
+        self.post("/api/v1/node/leave", &EmptyBody {}).await
     }
 
-    pub async fn work(&self) -> Result<Option<Operation>, ClientError> {
+    /// Returns the running or most recent join or leave, if any.
+    pub async fn operation(&self) -> Result<Option<Operation>, ClientError> {
         self.get("/api/v1/node/operation").await
     }
 
@@ -122,32 +128,32 @@ impl AdminClient {
     }
 
     pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
-        // It becomes a part of the path; and a token pasted in its place must
-        // not end up in a log as one.
-        let is_id = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        if id.is_empty() || !id.bytes().all(is_id) {
-            let problem = Problem::new(Code::Usage, "that is not the id of a token")
-                .with_hint("`quorate token list` shows the ids");
+        // The ID goes into the URL path, so it must not contain separators. This also keeps a
+        // secret token that was pasted by mistake out of logs.
+        let is_id_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        if id.is_empty() || !id.bytes().all(is_id_byte) {
+            let problem = Problem::new(Code::Usage, "invalid token ID")
+                .with_hint("run `quorate token list` to see the IDs");
             return Err(ClientError::Problem(problem));
         }
         let path = format!("/api/v1/tokens/{id}");
-        let answer = self
-            .exchange(Method::DELETE, &path, None, WRITE_TIMEOUT)
+        let response = self
+            .call(Method::DELETE, &path, None, WRITE_TIMEOUT)
             .await?;
-        self.decode(&answer)
+        self.decode(&response)
     }
 
-    pub async fn rotate_authority(&self) -> Result<(), ClientError> {
-        self.post("/api/v1/cluster/ca/rotate", &Nothing {}).await
+    pub async fn rotate_ca(&self) -> Result<(), ClientError> {
+        self.post("/api/v1/cluster/ca/rotate", &EmptyBody {}).await
     }
 
-    pub async fn finish_rotation(&self) -> Result<(), ClientError> {
-        self.post("/api/v1/cluster/ca/finish", &Nothing {}).await
+    pub async fn finish_ca_rotation(&self) -> Result<(), ClientError> {
+        self.post("/api/v1/cluster/ca/finish", &EmptyBody {}).await
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        let answer = self.exchange(Method::GET, path, None, READ_TIMEOUT).await?;
-        self.decode(&answer)
+        let response = self.call(Method::GET, path, None, READ_TIMEOUT).await?;
+        self.decode(&response)
     }
 
     async fn post<T: DeserializeOwned>(
@@ -155,27 +161,27 @@ impl AdminClient {
         path: &str,
         request: &impl Serialize,
     ) -> Result<T, ClientError> {
-        let body = serde_json::to_vec(request).map_err(|error| self.broken(error))?;
-        let answer = self
-            .exchange(Method::POST, path, Some(body), WRITE_TIMEOUT)
+        let body = serde_json::to_vec(request).map_err(|error| self.invalid_response(error))?;
+        let response = self
+            .call(Method::POST, path, Some(body), WRITE_TIMEOUT)
             .await?;
-        self.decode(&answer)
+        self.decode(&response)
     }
 
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ClientError> {
-        // `204 No Content` is what JSON calls null, and serde `()`.
+        // Treat the empty body of `204 No Content` as `null`, which deserialises to `()`.
         let body = if body.is_empty() { b"null" } else { body };
-        serde_json::from_slice(body).map_err(|error| self.broken(error))
+        serde_json::from_slice(body).map_err(|error| self.invalid_response(error))
     }
 
-    fn broken(&self, reason: impl ToString) -> ClientError {
-        ClientError::Broken {
+    fn invalid_response(&self, reason: impl ToString) -> ClientError {
+        ClientError::InvalidResponse {
             target: self.address(),
             reason: reason.to_string(),
         }
     }
 }
 
-/// The body of a POST that has nothing to say.
+/// The JSON body `{}`, for a POST without parameters.
 #[derive(Serialize)]
-struct Nothing {}
+struct EmptyBody {}

@@ -1,4 +1,4 @@
-//! What `--admin` takes.
+//! Parses the admin API URL given with `--admin`.
 
 use std::str::FromStr;
 
@@ -9,32 +9,32 @@ const DEFAULT_PORT: u16 = 18083;
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum UrlError {
-    #[error("the admin API does not speak https; write http://HOST:PORT")]
+    #[error("the admin API does not support HTTPS; use http://HOST:PORT")]
     Https,
-    #[error("`{0}` is no admin address; write http://HOST:PORT")]
+    #[error("invalid admin address `{0}`; expected http://HOST:PORT")]
     Malformed(String),
 }
 
-/// `HOST:PORT` out of `http://HOST[:PORT]`.
-pub(super) fn authority(url: &str) -> Result<String, UrlError> {
+/// Extracts `HOST:PORT` from `[http://]HOST[:PORT]`.
+pub(super) fn parse_authority(url: &str) -> Result<String, UrlError> {
     let malformed = || UrlError::Malformed(url.to_owned());
-    let full = if url.contains("://") {
+    let with_scheme = if url.contains("://") {
         url.to_owned()
     } else {
         format!("http://{url}")
     };
-    let uri = Uri::from_str(&full).map_err(|_| malformed())?;
+    let uri = Uri::from_str(&with_scheme).map_err(|_| malformed())?;
     match uri.scheme_str() {
         Some("http") => {}
         Some("https") => return Err(UrlError::Https),
         _ => return Err(malformed()),
     }
     let authority = uri.authority().ok_or_else(malformed)?;
-    let is_plain = uri.path() == "/" && uri.query().is_none();
-    if !is_plain || authority.host().is_empty() || authority.as_str().contains('@') {
+    let has_no_path_or_query = uri.path() == "/" && uri.query().is_none();
+    if !has_no_path_or_query || authority.host().is_empty() || authority.as_str().contains('@') {
         return Err(malformed());
     }
-    // `host:` and `host:99999` have no port that can be read.
+    // Distinguish a missing port from an invalid one, as in `host:` or `host:99999`.
     let after_host = &authority.as_str()[authority.host().len()..];
     match (after_host, authority.port_u16()) {
         ("", _) => Ok(format!("{}:{DEFAULT_PORT}", authority.host())),
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls() {
+    fn accepts_only_plain_http_urls() {
         for (url, expected) in [
             ("http://127.0.0.1:18083", "127.0.0.1:18083"),
             ("http://localhost:1/", "localhost:1"),
@@ -56,9 +56,9 @@ mod tests {
             ("localhost:1", "localhost:1"),
             ("http://[::1]:8080", "[::1]:8080"),
         ] {
-            assert_eq!(authority(url).as_deref(), Ok(expected), "{url}");
+            assert_eq!(parse_authority(url).as_deref(), Ok(expected), "{url}");
         }
-        assert_eq!(authority("https://localhost"), Err(UrlError::Https));
+        assert_eq!(parse_authority("https://localhost"), Err(UrlError::Https));
         for bad in [
             "",
             "http://",
@@ -71,7 +71,7 @@ mod tests {
             "http://localhost:99999",
         ] {
             let error = UrlError::Malformed(bad.to_owned());
-            assert_eq!(authority(bad), Err(error), "{bad}");
+            assert_eq!(parse_authority(bad), Err(error), "{bad}");
         }
     }
 }

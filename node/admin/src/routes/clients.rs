@@ -1,196 +1,198 @@
-//! `/api/v1/clients`, `/api/v1/routes` and `/api/v1/bans`.
+//! Admin API handlers for MQTT clients (`/api/v1/clients`), routes (`/api/v1/routes`) and bans
+//! (`/api/v1/bans`).
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde::Deserialize;
 
-use super::App;
-use super::extract::{JsonBody, PathOf, QueryOf};
+use super::AppState;
+use super::extract::{JsonBody, PathParam, QueryParams};
 use crate::api::{BanPage, BanRequest, ClientInfo, ClientPage, Problem, RoutePage};
-use crate::client_control::PageRequest;
+use crate::client_service::PageRequest;
 
+/// Pagination parameters of a list endpoint.
 #[derive(Debug, Deserialize)]
-pub(super) struct SpanQuery {
+pub(super) struct PageQuery {
     from: Option<String>,
     limit: Option<u32>,
 }
 
-impl SpanQuery {
-    pub(super) fn check(self) -> Result<PageRequest, Problem> {
-        PageRequest::check(self.from, self.limit)
+impl PageQuery {
+    pub(super) fn validate(self) -> Result<PageRequest, Problem> {
+        PageRequest::from_query(self.from, self.limit)
     }
 }
 
-/// The clients of all nodes, by their ids.
+/// List the MQTT clients of all nodes, sorted by client ID.
 #[utoipa::path(
     get,
     path = "/api/v1/clients",
     tag = "clients",
     params(
-        ("from" = Option<String>, Query, description = "`next` of the page before"),
-        ("limit" = Option<u32>, Query, description = "From 1 to 1000; 100 unless given")
+        ("from" = Option<String>, Query, description = "The previous page's `next`"),
+        ("limit" = Option<u32>, Query, description = "Page size, 1-1000 (default 100)")
     ),
     responses(
         (status = OK, body = ClientPage),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn list(
-    State(app): State<App>,
-    QueryOf(query): QueryOf<SpanQuery>,
+pub(super) async fn list_clients(
+    State(app): State<AppState>,
+    QueryParams(query): QueryParams<PageQuery>,
 ) -> Result<Json<ClientPage>, Problem> {
-    let span = query.check()?;
-    app.control.clients().list_clients(span).await.map(Json)
+    let page = query.validate()?;
+    app.service.clients().list_clients(page).await.map(Json)
 }
 
-/// One client, with its topic filters.
+/// Get one MQTT client, including its topic filters.
 #[utoipa::path(
     get,
     path = "/api/v1/clients/{id}",
     tag = "clients",
-    params(("id" = String, Path, description = "The client id")),
+    params(("id" = String, Path, description = "MQTT client ID")),
     responses(
         (status = OK, body = ClientInfo),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn show(
-    State(app): State<App>,
-    PathOf(id): PathOf<String>,
+pub(super) async fn show_client(
+    State(app): State<AppState>,
+    PathParam(id): PathParam<String>,
 ) -> Result<Json<ClientInfo>, Problem> {
-    app.control.clients().show_client(id).await.map(Json)
+    app.service.clients().show_client(id).await.map(Json)
 }
 
-/// Ends the client's connection and its session.
+/// Disconnect a client and discard its session.
 #[utoipa::path(
     delete,
     path = "/api/v1/clients/{id}",
     tag = "clients",
-    params(("id" = String, Path, description = "The client id")),
+    params(("id" = String, Path, description = "MQTT client ID")),
     responses(
-        (status = NO_CONTENT, description = "Its node has been told"),
-        (status = "default", description = "Why not", body = Problem)
+        (status = NO_CONTENT, description = "Committed; the client's node disconnects it"),
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn kick(
-    State(app): State<App>,
-    PathOf(id): PathOf<String>,
+pub(super) async fn kick_client(
+    State(app): State<AppState>,
+    PathParam(id): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
-    app.control.clients().kick_client(id).await?;
+    app.service.clients().kick_client(id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The topic filters that clients have subscribed to, and on which nodes.
+/// List subscribed topic filters and the nodes that have subscribers for them.
 #[utoipa::path(
     get,
     path = "/api/v1/routes",
     tag = "clients",
     params(
-        ("from" = Option<String>, Query, description = "`next` of the page before"),
-        ("limit" = Option<u32>, Query, description = "From 1 to 1000; 100 unless given")
+        ("from" = Option<String>, Query, description = "The previous page's `next`"),
+        ("limit" = Option<u32>, Query, description = "Page size, 1-1000 (default 100)")
     ),
     responses(
         (status = OK, body = RoutePage),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn routes(
-    State(app): State<App>,
-    QueryOf(query): QueryOf<SpanQuery>,
+pub(super) async fn list_routes(
+    State(app): State<AppState>,
+    QueryParams(query): QueryParams<PageQuery>,
 ) -> Result<Json<RoutePage>, Problem> {
-    let span = query.check()?;
-    app.control.clients().list_routes(span).await.map(Json)
+    let page = query.validate()?;
+    app.service.clients().list_routes(page).await.map(Json)
 }
 
 #[derive(Debug, Deserialize)]
 pub(super) struct TopicQuery {
     topic: String,
-    // Not flattened: numbers in such a query would be read as texts.
+    // Not a flattened `PageQuery`: with `serde(flatten)`, `limit` would be read as a string.
     from: Option<String>,
     limit: Option<u32>,
 }
 
-/// The filters that match a topic, and the nodes that a message of it goes to.
+/// List the filters that match a topic, and the nodes that its messages are sent to.
 #[utoipa::path(
     get,
     path = "/api/v1/routes/match",
     tag = "clients",
     params(
-        ("topic" = String, Query, description = "A topic name, without wildcards"),
-        ("from" = Option<String>, Query, description = "`next` of the page before"),
-        ("limit" = Option<u32>, Query, description = "From 1 to 1000; 100 unless given")
+        ("topic" = String, Query, description = "Topic name, without wildcards"),
+        ("from" = Option<String>, Query, description = "The previous page's `next`"),
+        ("limit" = Option<u32>, Query, description = "Page size, 1-1000 (default 100)")
     ),
     responses(
         (status = OK, body = RoutePage),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn matching(
-    State(app): State<App>,
-    QueryOf(query): QueryOf<TopicQuery>,
+pub(super) async fn match_routes(
+    State(app): State<AppState>,
+    QueryParams(query): QueryParams<TopicQuery>,
 ) -> Result<Json<RoutePage>, Problem> {
-    let span = PageRequest::check(query.from, query.limit)?;
-    let found = app.control.clients().match_routes(query.topic, span);
-    found.await.map(Json)
+    let page = PageRequest::from_query(query.from, query.limit)?;
+    let routes = app.service.clients().match_routes(query.topic, page);
+    routes.await.map(Json)
 }
 
-/// Who may not connect.
+/// List active bans.
 #[utoipa::path(
     get,
     path = "/api/v1/bans",
     tag = "clients",
     params(
-        ("from" = Option<String>, Query, description = "`next` of the page before"),
-        ("limit" = Option<u32>, Query, description = "From 1 to 1000; 100 unless given")
+        ("from" = Option<String>, Query, description = "The previous page's `next`"),
+        ("limit" = Option<u32>, Query, description = "Page size, 1-1000 (default 100)")
     ),
     responses(
         (status = OK, body = BanPage),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn bans(
-    State(app): State<App>,
-    QueryOf(query): QueryOf<SpanQuery>,
+pub(super) async fn list_bans(
+    State(app): State<AppState>,
+    QueryParams(query): QueryParams<PageQuery>,
 ) -> Result<Json<BanPage>, Problem> {
-    let span = query.check()?;
-    app.control.clients().list_bans(span).await.map(Json)
+    let page = query.validate()?;
+    app.service.clients().list_bans(page).await.map(Json)
 }
 
-/// Bans a client id, a user or an address, and ends the connections that are concerned.
+/// Ban a client ID, user or IP address, and disconnect the matching clients.
 #[utoipa::path(
     post,
     path = "/api/v1/bans",
     tag = "clients",
     request_body = BanRequest,
     responses(
-        (status = NO_CONTENT, description = "It holds on all nodes"),
-        (status = "default", description = "Why not", body = Problem)
+        (status = NO_CONTENT, description = "The ban applies to all nodes"),
+        (status = "default", description = "Error", body = Problem)
     )
 )]
 pub(super) async fn ban(
-    State(app): State<App>,
+    State(app): State<AppState>,
     JsonBody(request): JsonBody<BanRequest>,
 ) -> Result<StatusCode, Problem> {
-    app.control.clients().ban(request).await?;
+    app.service.clients().ban(request).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Lifts a ban.
+/// Remove a ban.
 #[utoipa::path(
     delete,
     path = "/api/v1/bans/{subject}",
     tag = "clients",
-    params(("who" = String, Path, description = "As listed")),
+    params(("subject" = String, Path, description = "`client:ID`, `user:NAME` or `address:IP`")),
     responses(
-        (status = NO_CONTENT, description = "There is none any more"),
-        (status = "default", description = "Why not", body = Problem)
+        (status = NO_CONTENT, description = "Ban removed"),
+        (status = "default", description = "Error", body = Problem)
     )
 )]
 pub(super) async fn unban(
-    State(app): State<App>,
-    PathOf(who): PathOf<String>,
+    State(app): State<AppState>,
+    PathParam(subject): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
-    app.control.clients().unban(who).await?;
+    app.service.clients().unban(subject).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,4 +1,5 @@
-//! Extractors whose refusals are [`Problem`](crate::api::Problem)s.
+//! Wrappers around axum's extractors that reject bad requests with a JSON
+//! [`Problem`](crate::api::Problem) instead of plain text.
 
 use std::time::Duration;
 
@@ -10,58 +11,61 @@ use axum::http::request::Parts;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::answer::Refusal;
+use super::http_error::HttpError;
 
-/// A body that trickles in holds one of the few connections.
+/// Stops a slowly sent body from occupying one of the server's limited connections.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Like `axum::Json`, with a timeout for reading the body.
 pub(super) struct JsonBody<T>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
-    type Rejection = Refusal;
+    type Rejection = HttpError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Refusal> {
-        let read = Json::<T>::from_request(request, state);
-        match timeout(BODY_TIMEOUT, read).await {
+    async fn from_request(request: Request, state: &S) -> Result<Self, HttpError> {
+        let read_body = Json::<T>::from_request(request, state);
+        match timeout(BODY_TIMEOUT, read_body).await {
             Ok(Ok(Json(value))) => Ok(Self(value)),
-            Ok(Err(rejection)) => Err(refuse_body(&rejection)),
-            Err(_) => Err(Refusal::usage(
+            Ok(Err(rejection)) => Err(body_error(&rejection)),
+            Err(_) => Err(HttpError::usage(
                 StatusCode::REQUEST_TIMEOUT,
-                format!("the body took longer than {BODY_TIMEOUT:?}"),
+                format!("request body not received within {BODY_TIMEOUT:?}"),
             )),
         }
     }
 }
 
-fn refuse_body(rejection: &JsonRejection) -> Refusal {
+fn body_error(rejection: &JsonRejection) -> HttpError {
     match rejection.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => Refusal::too_large(),
-        status => Refusal::usage(status, rejection.body_text()),
+        StatusCode::PAYLOAD_TOO_LARGE => HttpError::body_too_large(),
+        status => HttpError::usage(status, rejection.body_text()),
     }
 }
 
-pub(super) struct QueryOf<T>(pub(super) T);
+/// Like `axum::extract::Query`.
+pub(super) struct QueryParams<T>(pub(super) T);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryOf<T> {
-    type Rejection = Refusal;
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T> {
+    type Rejection = HttpError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, HttpError> {
         match Query::<T>::from_request_parts(parts, state).await {
             Ok(Query(value)) => Ok(Self(value)),
-            Err(rejection) => Err(Refusal::usage(rejection.status(), rejection.body_text())),
+            Err(rejection) => Err(HttpError::usage(rejection.status(), rejection.body_text())),
         }
     }
 }
 
-pub(super) struct PathOf<T>(pub(super) T);
+/// Like `axum::extract::Path`.
+pub(super) struct PathParam<T>(pub(super) T);
 
-impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathOf<T> {
-    type Rejection = Refusal;
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathParam<T> {
+    type Rejection = HttpError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, HttpError> {
         match Path::<T>::from_request_parts(parts, state).await {
             Ok(Path(value)) => Ok(Self(value)),
-            Err(rejection) => Err(Refusal::usage(rejection.status(), rejection.body_text())),
+            Err(rejection) => Err(HttpError::usage(rejection.status(), rejection.body_text())),
         }
     }
 }

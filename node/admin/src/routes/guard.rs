@@ -1,9 +1,9 @@
-//! What every request must pass, whatever its path.
+//! Middleware that checks every admin API request, mainly to stop web pages that an operator visits
+//! from administering the node.
 //!
-//! A web page that an operator visits must not administer the node. It can
-//! make a browser send requests to `127.0.0.1`, but not with a JSON content
-//! type unless we allow it (we never do), and if it rebinds its own name to
-//! that address, the name still stands in the `Host` header.
+//! A page can make the browser send requests to `127.0.0.1`. To block CSRF, a POST must have a JSON
+//! content type, which requires a CORS permission that is never granted. To block DNS rebinding,
+//! the `Host` header must name a loopback address.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -16,15 +16,15 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::MAX_BODY_BYTES;
-use super::answer::Refusal;
+use super::http_error::HttpError;
 use crate::api::Code;
 
-/// Who can reach the server.
+/// How the server is reachable, which determines the checks that apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exposure {
-    /// Those whom the file system lets to the socket.
+    /// A Unix socket, protected by file permissions.
     Unix,
-    /// Every program on this machine, browsers included.
+    /// Loopback TCP, open to every local program, including browsers.
     Loopback,
 }
 
@@ -33,46 +33,48 @@ pub(super) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    let mut response = match check(exposure, &request) {
+    let mut response = match check_request(exposure, &request) {
         Ok(()) => next.run(request).await,
-        Err(refusal) => refusal.into_response(),
+        Err(error) => error.into_response(),
     };
-    // Tokens above all; and no other answer is worth keeping either.
+    // Responses may contain join tokens, and none is worth caching.
     response
         .headers_mut()
         .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-fn check(exposure: Exposure, request: &Request) -> Result<(), Refusal> {
-    if exposure == Exposure::Loopback && !names_loopback(request) {
-        let error = "the Host header does not name this machine's loopback";
-        return Err(Refusal::new(StatusCode::FORBIDDEN, Code::NotAllowed, error)
-            .with_hint("use http://127.0.0.1:PORT or http://localhost:PORT"));
+fn check_request(exposure: Exposure, request: &Request) -> Result<(), HttpError> {
+    if exposure == Exposure::Loopback && !targets_loopback(request) {
+        let error = "the Host header must be a loopback address";
+        return Err(
+            HttpError::new(StatusCode::FORBIDDEN, Code::NotAllowed, error)
+                .with_hint("use http://127.0.0.1:PORT or http://localhost:PORT"),
+        );
     }
     if declared_length(request.headers()) > MAX_BODY_BYTES as u64 {
-        return Err(Refusal::too_large());
+        return Err(HttpError::body_too_large());
     }
     if request.method() == Method::POST && !is_json(request.headers()) {
-        return Err(Refusal::usage(
+        return Err(HttpError::usage(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            "a POST needs the header `Content-Type: application/json`, even without a body",
+            "POST requires `Content-Type: application/json`, even without a body",
         ));
     }
     Ok(())
 }
 
-fn names_loopback(request: &Request) -> bool {
+fn targets_loopback(request: &Request) -> bool {
     let mut hosts = request.headers().get_all(HOST).iter();
     let host = match (hosts.next(), hosts.next()) {
         (Some(host), None) => host.to_str().ok(),
         _ => None,
     };
-    // `GET http://name/ HTTP/1.1` says where to twice.
+    // An absolute-form target (`GET http://name/ HTTP/1.1`) names a host too; check both.
     let target = request
         .uri()
         .authority()
-        .map_or(host, |it| Some(it.as_str()));
+        .map_or(host, |authority| Some(authority.as_str()));
     [host, target]
         .into_iter()
         .all(|authority| authority.is_some_and(is_loopback))
@@ -86,9 +88,9 @@ fn is_loopback(authority: &str) -> bool {
         return false;
     }
     let host = authority.host();
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
+    let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
     host.eq_ignore_ascii_case("localhost")
-        || IpAddr::from_str(bare).is_ok_and(|address| address.is_loopback())
+        || IpAddr::from_str(unbracketed).is_ok_and(|address| address.is_loopback())
 }
 
 fn declared_length(headers: &HeaderMap) -> u64 {
@@ -99,10 +101,10 @@ fn declared_length(headers: &HeaderMap) -> u64 {
 }
 
 fn is_json(headers: &HeaderMap) -> bool {
-    let essence = headers
+    let media_type = headers
         .get(CONTENT_TYPE)
         .and_then(|value| value.to_str().ok()?.split(';').next());
-    essence.is_some_and(|essence| essence.trim().eq_ignore_ascii_case("application/json"))
+    media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case("application/json"))
 }
 
 #[cfg(test)]
@@ -110,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts() {
+    fn only_loopback_hosts_are_accepted() {
         for good in [
             "localhost",
             "LOCALHOST:1",

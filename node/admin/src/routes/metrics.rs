@@ -1,4 +1,4 @@
-//! `/metrics`, in the text format of Prometheus.
+//! The `/metrics` endpoint, which renders the node's metrics in the Prometheus text format.
 
 use std::fmt::Write;
 
@@ -6,24 +6,24 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
-use super::App;
+use super::AppState;
 use crate::metric::{Metric, Sample};
 
-const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
+const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// What this node counts and measures, for Prometheus.
+/// Get this node's metrics in the Prometheus text format.
 #[utoipa::path(
     get,
     path = "/metrics",
     tag = "metrics",
     responses((status = OK, description = "All metrics", body = String, content_type = "text/plain"))
 )]
-pub(super) async fn metrics(State(app): State<App>) -> Response {
+pub(super) async fn metrics(State(app): State<AppState>) -> Response {
     let mut text = String::new();
-    for metric in app.control.metrics() {
+    for metric in app.service.metrics() {
         write_metric(&mut text, &metric);
     }
-    ([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response()
+    ([(CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], text).into_response()
 }
 
 fn write_metric(text: &mut String, metric: &Metric) {
@@ -37,20 +37,20 @@ fn write_metric(text: &mut String, metric: &Metric) {
     } else {
         "gauge"
     };
-    // Writing to a string does not fail.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
     for Sample { label, value } in samples {
         let _ = match label {
             None => writeln!(text, "{name} {value}"),
             Some(label) => {
-                let (label, of) = (label.name, escaped(&label.value));
-                writeln!(text, "{name}{{{label}=\"{of}\"}} {value}")
+                let (label, label_value) = (label.name, escape_label_value(&label.value));
+                writeln!(text, "{name}{{{label}=\"{label_value}\"}} {value}")
             }
         };
     }
 }
 
-fn escaped(label: &str) -> String {
+fn escape_label_value(label: &str) -> String {
     let label = label.replace('\\', "\\\\").replace('"', "\\\"");
     label.replace('\n', "\\n")
 }
@@ -60,20 +60,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_value() {
+    fn renders_unlabelled_gauge() {
         let mut text = String::new();
-        write_metric(&mut text, &Metric::new("clients", "All of them.", 12));
-        let expected = "# HELP clients All of them.\n# TYPE clients gauge\nclients 12\n";
+        write_metric(&mut text, &Metric::new("clients", "Client count.", 12));
+        let expected = "# HELP clients Client count.\n# TYPE clients gauge\nclients 12\n";
         assert_eq!(text, expected);
     }
 
     #[test]
-    fn a_value_for_each_label() {
+    fn renders_counter_with_escaped_labels() {
         let mut text = String::new();
         let values = [("a", 1), ("b\"\\\n", 2)];
-        let metric = Metric::labelled("lost_total", "Why.", "reason", values);
+        let metric = Metric::labelled("lost_total", "Lost messages.", "reason", values);
         write_metric(&mut text, &metric);
-        let expected = "# HELP lost_total Why.\n# TYPE lost_total counter\n\
+        let expected = "# HELP lost_total Lost messages.\n# TYPE lost_total counter\n\
                         lost_total{reason=\"a\"} 1\nlost_total{reason=\"b\\\"\\\\\\n\"} 2\n";
         assert_eq!(text, expected);
     }

@@ -1,10 +1,14 @@
-//! HTTP to [`AdminService`] and back.
+//! The admin API's router, which maps HTTP requests to [`AdminService`] calls and generates the
+//! OpenAPI document from the handlers.
+//!
+//! `guard` checks every request, `extract` parses its parts and `http_error` renders failures. The
+//! other submodules hold the handlers, one per resource.
 
-mod answer;
 mod clients;
 mod cluster;
 mod extract;
 mod guard;
+mod http_error;
 mod metrics;
 mod node;
 mod probes;
@@ -22,74 +26,75 @@ use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use self::answer::Refusal;
 pub(crate) use self::guard::Exposure;
-use crate::control::AdminService;
+use self::http_error::HttpError;
+use crate::service::AdminService;
 
-/// The longest body that is read. The largest request is a few hundred bytes.
+/// Maximum size of a request body. Valid requests are at most a few hundred bytes.
 pub(crate) const MAX_BODY_BYTES: usize = 64 * 1024;
 
 #[derive(Clone)]
-struct App {
-    control: Arc<dyn AdminService>,
+struct AppState {
+    service: Arc<dyn AdminService>,
+    /// The OpenAPI document, serialised once at startup.
     openapi: Bytes,
 }
 
 #[derive(OpenApi)]
 #[openapi(info(
     title = "Quorate admin API",
-    description = "Each answer that is no success has a Problem as its body."
+    description = "Manages a Quorate node and its cluster. API errors have a Problem body."
 ))]
-struct Description;
+struct ApiDoc;
 
-pub(crate) fn router(control: Arc<dyn AdminService>, exposure: Exposure) -> Router {
-    let (router, openapi) = OpenApiRouter::with_openapi(Description::openapi())
+pub(crate) fn router(service: Arc<dyn AdminService>, exposure: Exposure) -> Router {
+    let (router, openapi) = OpenApiRouter::with_openapi(ApiDoc::openapi())
         .routes(routes!(cluster::status))
         .routes(routes!(cluster::history))
         .routes(routes!(cluster::force_leave))
-        .routes(routes!(cluster::rotate_authority))
-        .routes(routes!(cluster::finish_rotation))
+        .routes(routes!(cluster::rotate_ca))
+        .routes(routes!(cluster::finish_ca_rotation))
         .routes(routes!(node::init))
         .routes(routes!(node::join))
         .routes(routes!(node::leave))
-        .routes(routes!(node::work))
+        .routes(routes!(node::operation))
         .routes(routes!(node::discovery, node::set_discovery))
-        .routes(routes!(tokens::create, tokens::list))
-        .routes(routes!(tokens::revoke))
-        .routes(routes!(clients::list))
-        .routes(routes!(clients::show, clients::kick))
-        .routes(routes!(sessions::list))
-        .routes(routes!(sessions::neediest))
-        .routes(routes!(sessions::show))
-        .routes(routes!(clients::routes))
-        .routes(routes!(clients::matching))
-        .routes(routes!(clients::bans, clients::ban))
+        .routes(routes!(tokens::create_token, tokens::list_tokens))
+        .routes(routes!(tokens::revoke_token))
+        .routes(routes!(clients::list_clients))
+        .routes(routes!(clients::show_client, clients::kick_client))
+        .routes(routes!(sessions::list_sessions))
+        .routes(routes!(sessions::list_sessions_by_backlog))
+        .routes(routes!(sessions::show_session))
+        .routes(routes!(clients::list_routes))
+        .routes(routes!(clients::match_routes))
+        .routes(routes!(clients::list_bans, clients::ban))
         .routes(routes!(clients::unban))
         .routes(routes!(openapi_json))
         .routes(routes!(probes::livez))
         .routes(routes!(probes::readyz))
         .routes(routes!(metrics::metrics))
         .split_for_parts();
-    // Made of our own types, none of which fails to serialize.
+    // Serialisation cannot fail: the document is built from our own types.
     let openapi = openapi.to_json().unwrap_or_default();
     router
-        .fallback(async || Refusal::unknown_path())
-        .method_not_allowed_fallback(async || Refusal::wrong_method())
+        .fallback(async || HttpError::unknown_path())
+        .method_not_allowed_fallback(async || HttpError::method_not_allowed())
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(middleware::from_fn_with_state(exposure, guard::guard))
-        .with_state(App {
-            control,
+        .with_state(AppState {
+            service,
             openapi: Bytes::from(openapi),
         })
 }
 
-/// This description.
+/// Get this OpenAPI document.
 #[utoipa::path(
     get,
     path = "/api/v1/openapi.json",
     tag = "api",
     responses((status = OK, description = "OpenAPI 3.1", content_type = "application/json"))
 )]
-async fn openapi_json(State(app): State<App>) -> Response {
+async fn openapi_json(State(app): State<AppState>) -> Response {
     ([(CONTENT_TYPE, "application/json")], app.openapi).into_response()
 }

@@ -1,107 +1,110 @@
-//! `/api/v1/node`: the node that answers.
+//! Admin API handlers under `/api/v1/node`, which act on the responding node: creating, joining and
+//! leaving a cluster, and discovery.
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 
-use super::App;
+use super::AppState;
 use super::extract::JsonBody;
 use crate::api::{DiscoveryRequest, DiscoveryStatus, JoinRequest, Operation, Problem};
 
-/// Forms a cluster of this node alone.
+/// Create a new cluster with this node as its only member.
 #[utoipa::path(
     post,
     path = "/api/v1/node/init",
     tag = "node",
     responses(
-        (status = NO_CONTENT, description = "Formed"),
-        (status = "default", description = "Why not", body = Problem)
+        (status = NO_CONTENT, description = "Cluster created"),
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn init(State(app): State<App>) -> Result<StatusCode, Problem> {
-    app.control.init().await?;
+pub(super) async fn init(State(app): State<AppState>) -> Result<StatusCode, Problem> {
+    app.service.init().await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Starts joining another core's cluster; `/api/v1/node/operation` tells how it goes.
+/// Start joining another core's cluster. Poll `/api/v1/node/operation` for progress.
 #[utoipa::path(
     post,
     path = "/api/v1/node/join",
     tag = "node",
     request_body = JoinRequest,
     responses(
-        (status = ACCEPTED, description = "Started"),
-        (status = "default", description = "Why not", body = Problem)
+        (status = ACCEPTED, description = "Join started"),
+        (status = "default", description = "Error", body = Problem)
     )
 )]
 pub(super) async fn join(
-    State(app): State<App>,
+    State(app): State<AppState>,
     JsonBody(request): JsonBody<JoinRequest>,
 ) -> Result<StatusCode, Problem> {
-    app.control.join(request).await?;
+    app.service.join(request).await?;
     Ok(StatusCode::ACCEPTED)
 }
 
-/// Starts leaving the cluster; `/api/v1/node/operation` tells how it goes.
+/// Start leaving the cluster. Poll `/api/v1/node/operation` for progress.
 #[utoipa::path(
     post,
     path = "/api/v1/node/leave",
     tag = "node",
     responses(
-        (status = ACCEPTED, description = "Started"),
-        (status = "default", description = "Why not", body = Problem)
+        (status = ACCEPTED, description = "Leave started"),
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn leave(State(app): State<App>) -> Result<StatusCode, Problem> {
-    app.control.leave().await?;
+pub(super) async fn leave(State(app): State<AppState>) -> Result<StatusCode, Problem> {
+    app.service.leave().await?;
     Ok(StatusCode::ACCEPTED)
 }
 
-/// The work that runs or ended last; `null` if there was none.
+/// Get the running or most recent membership operation, or `null` if there has been none.
 #[utoipa::path(
     get,
     path = "/api/v1/node/operation",
     tag = "node",
     responses(
         (status = OK, body = Option<Operation>),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn work(State(app): State<App>) -> Result<Json<Option<Operation>>, Problem> {
-    app.control.work().await.map(Json)
+pub(super) async fn operation(
+    State(app): State<AppState>,
+) -> Result<Json<Option<Operation>>, Problem> {
+    app.service.operation().await.map(Json)
 }
 
-/// How this node looks for cores; `null` if it does not, by its configuration.
+/// Get the status of core discovery, or `null` if the strategy is `manual`.
 #[utoipa::path(
     get,
     path = "/api/v1/node/discovery",
     tag = "node",
     responses(
         (status = OK, body = Option<DiscoveryStatus>),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
 pub(super) async fn discovery(
-    State(app): State<App>,
+    State(app): State<AppState>,
 ) -> Result<Json<Option<DiscoveryStatus>>, Problem> {
-    app.control.discovery().await.map(Json)
+    app.service.discovery().await.map(Json)
 }
 
-/// Whether this node is to look for cores, from now on.
+/// Enable or disable core discovery. The setting survives restarts.
 #[utoipa::path(
     post,
     path = "/api/v1/node/discovery",
     tag = "node",
     request_body = DiscoveryRequest,
     responses(
-        (status = NO_CONTENT, description = "Done"),
-        (status = "default", description = "Why not", body = Problem)
+        (status = NO_CONTENT, description = "Setting saved"),
+        (status = "default", description = "Error", body = Problem)
     )
 )]
 pub(super) async fn set_discovery(
-    State(app): State<App>,
+    State(app): State<AppState>,
     JsonBody(request): JsonBody<DiscoveryRequest>,
 ) -> Result<StatusCode, Problem> {
-    app.control.set_discovery(request.enabled).await?;
+    app.service.set_discovery(request.enabled).await?;
     Ok(StatusCode::NO_CONTENT)
 }

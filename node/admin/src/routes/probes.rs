@@ -1,4 +1,4 @@
-//! `/livez` and `/readyz`, for those who watch over the process.
+//! The `/livez` and `/readyz` health probes, for supervisors and load balancers.
 
 use std::fmt::Write;
 
@@ -6,12 +6,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde::Deserialize;
 
-use super::App;
-use super::extract::QueryOf;
-use crate::control::Check;
+use super::AppState;
+use super::extract::QueryParams;
+use crate::service::HealthCheck;
 
-/// The process answers. It says nothing of the cluster: restarting this node
-/// would not mend that.
+/// Liveness probe. Ignores the state of the cluster, which restarting this node would not fix.
 #[utoipa::path(
     get,
     path = "/livez",
@@ -27,22 +26,22 @@ pub(super) struct ReadyQuery {
     verbose: Option<String>,
 }
 
-/// The node does its work.
+/// Readiness probe. Succeeds if all health checks pass.
 #[utoipa::path(
     get,
     path = "/readyz",
     tag = "probes",
-    params(("verbose" = Option<String>, Query, description = "One line a check; any value")),
+    params(("verbose" = Option<String>, Query, description = "If present, list each check")),
     responses(
         (status = OK, description = "Ready", body = String, content_type = "text/plain"),
         (status = 503, description = "Not ready", body = String, content_type = "text/plain")
     )
 )]
 pub(super) async fn readyz(
-    State(app): State<App>,
-    QueryOf(query): QueryOf<ReadyQuery>,
+    State(app): State<AppState>,
+    QueryParams(query): QueryParams<ReadyQuery>,
 ) -> (StatusCode, String) {
-    let checks = app.control.health();
+    let checks = app.service.health();
     let ready = checks.iter().all(|check| check.ok);
     let (status, summary) = if ready {
         (StatusCode::OK, "ready\n")
@@ -58,9 +57,9 @@ pub(super) async fn readyz(
     (status, text + summary)
 }
 
-fn write_check(text: &mut String, check: &Check) {
+fn write_check(text: &mut String, check: &HealthCheck) {
     let sign = if check.ok { '+' } else { '-' };
-    // Writing to a string does not fail.
+    // Writing to a `String` cannot fail.
     let _ = match &check.detail {
         Some(detail) => writeln!(text, "[{sign}] {}: {detail}", check.name),
         None => writeln!(text, "[{sign}] {}", check.name),

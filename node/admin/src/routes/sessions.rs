@@ -1,69 +1,71 @@
-//! `/api/v1/sessions`. To end one, end its client.
+//! Admin API handlers for persistent sessions (`/api/v1/sessions`).
+//!
+//! There is no delete endpoint here: `DELETE /api/v1/clients/{id}` discards a session.
 
 use axum::Json;
 use axum::extract::State;
 
-use super::App;
-use super::clients::SpanQuery;
-use super::extract::{PathOf, QueryOf};
+use super::AppState;
+use super::clients::PageQuery;
+use super::extract::{PathParam, QueryParams};
 use crate::api::{PersistentSessionInfo, PersistentSessionPage, Problem};
 
-/// The sessions that the cluster keeps, by the ids of their clients.
+/// List persistent sessions, sorted by client ID.
 #[utoipa::path(
     get,
     path = "/api/v1/sessions",
     tag = "sessions",
     params(
-        ("from" = Option<String>, Query, description = "`next` of the page before"),
-        ("limit" = Option<u32>, Query, description = "From 1 to 1000; 100 unless given")
+        ("from" = Option<String>, Query, description = "The previous page's `next`"),
+        ("limit" = Option<u32>, Query, description = "Page size, 1-1000 (default 100)")
     ),
     responses(
         (status = OK, body = PersistentSessionPage),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn list(
-    State(app): State<App>,
-    QueryOf(query): QueryOf<SpanQuery>,
+pub(super) async fn list_sessions(
+    State(app): State<AppState>,
+    QueryParams(query): QueryParams<PageQuery>,
 ) -> Result<Json<PersistentSessionPage>, Problem> {
-    let span = query.check()?;
-    app.control.clients().list_sessions(span).await.map(Json)
+    let page = query.validate()?;
+    app.service.clients().list_sessions(page).await.map(Json)
 }
 
-/// Those first that have the most messages before them, which are kept for them.
+/// List the persistent sessions that lag furthest behind, those with a backlog first.
 #[utoipa::path(
     get,
     path = "/api/v1/sessions/backlog",
     tag = "sessions",
-    params(("limit" = Option<u32>, Query, description = "From 1 to 1000; 100 unless given")),
+    params(("limit" = Option<u32>, Query, description = "Page size, 1-1000 (default 100)")),
     responses(
         (status = OK, body = PersistentSessionPage),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn neediest(
-    State(app): State<App>,
-    QueryOf(query): QueryOf<SpanQuery>,
+pub(super) async fn list_sessions_by_backlog(
+    State(app): State<AppState>,
+    QueryParams(query): QueryParams<PageQuery>,
 ) -> Result<Json<PersistentSessionPage>, Problem> {
-    let limit = query.check()?.limit;
-    let found = app.control.clients().neediest_sessions(limit);
-    found.await.map(Json)
+    let limit = query.validate()?.limit;
+    let sessions = app.service.clients().list_sessions_by_backlog(limit);
+    sessions.await.map(Json)
 }
 
-/// One session, with its topic filters.
+/// Get one persistent session, including its topic filters.
 #[utoipa::path(
     get,
     path = "/api/v1/sessions/by-client/{client}",
     tag = "sessions",
-    params(("client" = String, Path, description = "The client id")),
+    params(("client" = String, Path, description = "MQTT client ID")),
     responses(
         (status = OK, body = PersistentSessionInfo),
-        (status = "default", description = "Why not", body = Problem)
+        (status = "default", description = "Error", body = Problem)
     )
 )]
-pub(super) async fn show(
-    State(app): State<App>,
-    PathOf(client): PathOf<String>,
+pub(super) async fn show_session(
+    State(app): State<AppState>,
+    PathParam(client): PathParam<String>,
 ) -> Result<Json<PersistentSessionInfo>, Problem> {
-    app.control.clients().show_session(client).await.map(Json)
+    app.service.clients().show_session(client).await.map(Json)
 }

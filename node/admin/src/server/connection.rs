@@ -1,4 +1,4 @@
-//! One client's connection.
+//! Serves one HTTP connection to the admin API, with limits on its buffer size and lifetime.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -12,18 +12,20 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-/// For the whole head of a request, and for a connection that sends none.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed for receiving a request's headers. Also closes idle connections.
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Some clients read their answer slowly, or never.
-const MAX_AGE: Duration = Duration::from_secs(300);
+/// Bounds connections whose client reads the response slowly or never.
+const MAX_CONNECTION_AGE: Duration = Duration::from_secs(300);
 
-/// What a request gets to end in when its connection is closed.
-pub(super) const DRAIN: Duration = Duration::from_secs(5);
+/// Time that an in-flight request has to finish once its connection is shutting down.
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The head of a request and a piece of its body must fit.
-const BUFFER_BYTES: usize = 16 * 1024;
+/// Must fit a request's headers and a chunk of its body.
+const MAX_BUFFER_BYTES: usize = 16 * 1024;
 
+/// Serves requests until the client disconnects, `draining` becomes true or the connection reaches
+/// its maximum age.
 pub(super) async fn run_connection<S>(
     stream: S,
     service: TowerToHyperService<Router>,
@@ -33,23 +35,23 @@ pub(super) async fn run_connection<S>(
 {
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
-        .max_buf_size(BUFFER_BYTES)
+        .header_read_timeout(HEADER_READ_TIMEOUT)
+        .max_buf_size(MAX_BUFFER_BYTES)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
-    let ended = tokio::select! {
-        ended = connection.as_mut() => Some(ended),
+    let result = tokio::select! {
+        result = connection.as_mut() => Some(result),
         _ = draining.wait_for(|draining| *draining) => None,
-        () = sleep(MAX_AGE) => None,
+        () = sleep(MAX_CONNECTION_AGE) => None,
     };
-    let ended = match ended {
-        Some(ended) => ended,
+    let result = match result {
+        Some(result) => result,
         None => {
             connection.as_mut().graceful_shutdown();
-            timeout(DRAIN, connection).await.unwrap_or(Ok(()))
+            timeout(DRAIN_TIMEOUT, connection).await.unwrap_or(Ok(()))
         }
     };
-    if let Err(error) = ended {
-        debug!(%error, "an admin connection broke");
+    if let Err(error) = result {
+        debug!(%error, "admin connection failed");
     }
 }

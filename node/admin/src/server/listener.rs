@@ -1,4 +1,4 @@
-//! What the two kinds of listener have in common.
+//! A common accept interface for the admin API's Unix and TCP listeners.
 
 use std::future::Future;
 use std::io;
@@ -9,22 +9,22 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::time::sleep;
 use tracing::warn;
 
-/// Out of file descriptors, accepting fails at once, again and again.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Avoids a busy loop when `accept` keeps failing, for example for lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) trait Listener: Sync {
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
 
     fn accept(&self) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
-    fn next(&self) -> impl Future<Output = Self::Stream> + Send {
+    fn accept_with_retry(&self) -> impl Future<Output = Self::Stream> + Send {
         async {
             loop {
                 match self.accept().await {
                     Ok(stream) => return stream,
                     Err(error) => {
-                        warn!(%error, "can't accept an admin connection");
-                        sleep(PAUSE).await;
+                        warn!(%error, "failed to accept admin connection");
+                        sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }
             }
@@ -45,7 +45,8 @@ impl Listener for TcpListener {
 
     async fn accept(&self) -> io::Result<TcpStream> {
         let (stream, _) = self.accept().await?;
-        // Small answers, each awaited: there is nothing to gather.
+        // Responses are small and the client waits for each, so Nagle's algorithm only adds
+        // latency.
         stream.set_nodelay(true)?;
         Ok(stream)
     }

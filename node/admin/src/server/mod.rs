@@ -1,7 +1,8 @@
-//! HTTP/1.1 on a Unix socket and on loopback TCP.
+//! The admin API's HTTP/1.1 servers, on a Unix socket and on loopback TCP.
 //!
-//! Each server owns its connections: it caps their number and their age, ends
-//! them when it is told to stop, and joins every task before it returns.
+//! Each server limits the number and age of its connections, closes them on shutdown, and joins
+//! every task before it returns. `socket` creates the socket file, `listener` accepts connections
+//! and `connection` serves one.
 
 mod connection;
 mod listener;
@@ -23,75 +24,79 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 use tracing::{error, warn};
 
-use self::connection::{DRAIN, run_connection};
+use self::connection::{DRAIN_TIMEOUT, run_connection};
 use self::listener::Listener;
 pub use self::socket::AdminSocket;
-use crate::control::AdminService;
 use crate::routes::{Exposure, router};
+use crate::service::AdminService;
 use crate::socket_path::PathTooLong;
 
-/// Further ones wait in the system's backlog until one of these ends.
+/// Further connections wait in the kernel's listen backlog.
 const MAX_CONNECTIONS: usize = 256;
 
-/// On top of what the connections give themselves; after it they are cut.
+/// Extra time, after the connections' own drain timeout, before their tasks are aborted.
 const JOIN_GRACE: Duration = Duration::from_secs(1);
 
+/// Why an admin server could not start listening.
 #[derive(Debug, Error)]
 pub enum BindError {
     #[error(transparent)]
     PathTooLong(#[from] PathTooLong),
-    #[error("{} exists and is no socket", .0.display())]
+    #[error("{} exists and is not a socket", .0.display())]
     NotASocket(PathBuf),
-    #[error("another process answers at {}", .0.display())]
+    #[error("another process is listening on {}", .0.display())]
     InUse(PathBuf),
-    #[error("the admin API has no users yet, so it only listens on loopback, not on {0}")]
+    #[error("the admin API has no authentication and must listen on loopback, not on {0}")]
     NotLoopback(SocketAddr),
-    #[error("can't make the socket {}: {source}", path.display())]
+    #[error("cannot create socket {}: {source}", path.display())]
     Io {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("the listener has no address: {0}")]
+    #[error("cannot get the listener's address: {0}")]
     NoAddress(std::io::Error),
 }
 
-/// Serves until `shutdown` completes, then removes the socket's file.
+/// Serves the admin API until `shutdown` completes, then removes the socket file.
 pub async fn serve_unix(
     socket: AdminSocket,
-    control: Arc<dyn AdminService>,
+    admin_service: Arc<dyn AdminService>,
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let (listener, file) = socket.into_parts();
-    let mut connections = Connections::new(router(control, Exposure::Unix));
+    let mut connections = Connections::new(router(admin_service, Exposure::Unix));
     connections.accept_until(&listener, shutdown).await;
-    // In this order a client finds a socket that answers, or none.
+    // Remove the file before draining, so that clients find a working socket or none.
     drop(listener);
     if let Err(error) = std::fs::remove_file(&file) {
-        warn!(file = %file.display(), %error, "the admin socket's file stays behind");
+        warn!(file = %file.display(), %error, "failed to remove admin socket");
     }
     connections.drain().await;
 }
 
-/// Serves until `shutdown` completes. Refuses any address but loopback.
+/// Serves the admin API until `shutdown` completes. Fails unless `listener` is bound to a loopback
+/// address.
 pub async fn serve_tcp(
     listener: TcpListener,
-    control: Arc<dyn AdminService>,
+    admin_service: Arc<dyn AdminService>,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), BindError> {
     let address = listener.local_addr().map_err(BindError::NoAddress)?;
     if !address.ip().is_loopback() {
         return Err(BindError::NotLoopback(address));
     }
-    let mut connections = Connections::new(router(control, Exposure::Loopback));
+    let mut connections = Connections::new(router(admin_service, Exposure::Loopback));
     connections.accept_until(&listener, shutdown).await;
     drop(listener);
     connections.drain().await;
     Ok(())
 }
 
+/// The connection tasks of one server.
 struct Connections {
     service: TowerToHyperService<Router>,
     tasks: JoinSet<()>,
+    /// Set to true to make all connections shut down gracefully.
     draining: watch::Sender<bool>,
 }
 
@@ -111,12 +116,12 @@ impl Connections {
     ) {
         let mut shutdown = pin!(shutdown);
         loop {
-            let has_room = self.tasks.len() < MAX_CONNECTIONS;
+            let has_capacity = self.tasks.len() < MAX_CONNECTIONS;
             tokio::select! {
                 biased;
                 () = &mut shutdown => return,
-                Some(ended) = self.tasks.join_next() => report(ended),
-                stream = listener.next() , if has_room => {
+                Some(result) = self.tasks.join_next() => log_task_failure(result),
+                stream = listener.accept_with_retry() , if has_capacity => {
                     let service = self.service.clone();
                     let draining = self.draining.subscribe();
                     self.tasks.spawn(run_connection(stream, service, draining));
@@ -127,20 +132,20 @@ impl Connections {
 
     async fn drain(mut self) {
         self.draining.send_replace(true);
-        let all_end = async {
-            while let Some(ended) = self.tasks.join_next().await {
-                report(ended);
+        let join_all = async {
+            while let Some(result) = self.tasks.join_next().await {
+                log_task_failure(result);
             }
         };
-        if timeout(DRAIN + JOIN_GRACE, all_end).await.is_err() {
-            warn!(left = self.tasks.len(), "cutting admin connections");
+        if timeout(DRAIN_TIMEOUT + JOIN_GRACE, join_all).await.is_err() {
+            warn!(remaining = self.tasks.len(), "aborting admin connections");
             self.tasks.shutdown().await;
         }
     }
 }
 
-fn report(ended: Result<(), JoinError>) {
-    if let Err(failure) = ended {
-        error!(%failure, "an admin request failed");
+fn log_task_failure(result: Result<(), JoinError>) {
+    if let Err(error) = result {
+        error!(%error, "admin connection task failed");
     }
 }

@@ -1,4 +1,7 @@
-//! `admin.sock`: whoever can open it administers the node.
+//! Creates `admin.sock`, the admin API's Unix socket.
+//!
+//! Anyone who can open the socket can administer the node, so it is never accessible to other
+//! users, not even briefly.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
@@ -10,80 +13,79 @@ use tokio::net::{UnixListener, UnixStream};
 use super::BindError;
 use crate::socket_path;
 
-/// A socket is born with the permissions that the umask leaves, and given its
-/// own a moment later. So it is born in this folder, which is closed to
-/// others, and moved when it is ready. Short, since socket paths are.
-const BIRTHPLACE: &str = ".sock";
+/// A new socket has the umask's permissions until it is changed to mode 0600, so it is bound in
+/// this private directory and then renamed. The name is short because socket paths are limited.
+const STAGING_DIR: &str = ".sock";
 
 #[derive(Debug)]
 pub struct AdminSocket {
     listener: UnixListener,
-    file: PathBuf,
+    path: PathBuf,
 }
 
 impl AdminSocket {
-    /// Listens at `file`, with mode 0600 from the first moment. Replaces a
-    /// socket that an earlier process left, but none that answers.
-    pub async fn bind(file: &Path) -> Result<Self, BindError> {
-        let birthplace = file.with_file_name(BIRTHPLACE);
-        socket_path::check(file)?;
-        socket_path::check(&birthplace.join("s"))?;
-        check_free(file).await?;
-        let listener = bind_private(file, &birthplace).map_err(|source| BindError::Io {
-            path: file.to_owned(),
+    /// Listens on `path` with mode 0600. Replaces a stale socket left by an earlier process, but
+    /// fails if another process is still listening.
+    pub async fn bind(path: &Path) -> Result<Self, BindError> {
+        let staging_dir = path.with_file_name(STAGING_DIR);
+        socket_path::check_length(path)?;
+        socket_path::check_length(&staging_dir.join("s"))?;
+        check_not_in_use(path).await?;
+        let listener = bind_private(path, &staging_dir).map_err(|source| BindError::Io {
+            path: path.to_owned(),
             source,
         })?;
         Ok(Self {
             listener,
-            file: file.to_owned(),
+            path: path.to_owned(),
         })
     }
 
     pub(super) fn into_parts(self) -> (UnixListener, PathBuf) {
-        (self.listener, self.file)
+        (self.listener, self.path)
     }
 }
 
-async fn check_free(file: &Path) -> Result<(), BindError> {
-    let failed = |source| BindError::Io {
-        path: file.to_owned(),
+async fn check_not_in_use(path: &Path) -> Result<(), BindError> {
+    let io_error = |source| BindError::Io {
+        path: path.to_owned(),
         source,
     };
-    match fs::symlink_metadata(file) {
+    match fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed(error)),
-        Ok(found) if !found.file_type().is_socket() => {
-            return Err(BindError::NotASocket(file.to_owned()));
+        Err(error) => return Err(io_error(error)),
+        Ok(metadata) if !metadata.file_type().is_socket() => {
+            return Err(BindError::NotASocket(path.to_owned()));
         }
         Ok(_) => {}
     }
-    match UnixStream::connect(file).await {
+    match UnixStream::connect(path).await {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
-        // A full backlog is a listener too.
-        Ok(_) => Err(BindError::InUse(file.to_owned())),
+        // `WouldBlock` means that the listen backlog is full, so the socket is in use too.
+        Ok(_) => Err(BindError::InUse(path.to_owned())),
         Err(error) if error.kind() == ErrorKind::WouldBlock => {
-            Err(BindError::InUse(file.to_owned()))
+            Err(BindError::InUse(path.to_owned()))
         }
-        Err(error) => Err(failed(error)),
+        Err(error) => Err(io_error(error)),
     }
 }
 
-fn bind_private(file: &Path, birthplace: &Path) -> io::Result<UnixListener> {
-    // A process that died in here has left it.
-    clear(birthplace)?;
-    DirBuilder::new().mode(0o700).create(birthplace)?;
-    let newborn = birthplace.join("s");
-    let bound = UnixListener::bind(&newborn).and_then(|listener| {
-        fs::set_permissions(&newborn, Permissions::from_mode(0o600))?;
-        fs::rename(&newborn, file)?;
+fn bind_private(path: &Path, staging_dir: &Path) -> io::Result<UnixListener> {
+    // A crashed process may have left the directory behind.
+    remove_staging_dir(staging_dir)?;
+    DirBuilder::new().mode(0o700).create(staging_dir)?;
+    let staged_socket = staging_dir.join("s");
+    let result = UnixListener::bind(&staged_socket).and_then(|listener| {
+        fs::set_permissions(&staged_socket, Permissions::from_mode(0o600))?;
+        fs::rename(&staged_socket, path)?;
         Ok(listener)
     });
-    clear(birthplace)?;
-    bound
+    remove_staging_dir(staging_dir)?;
+    result
 }
 
-fn clear(birthplace: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(birthplace) {
+fn remove_staging_dir(staging_dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(staging_dir) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

@@ -1,23 +1,24 @@
-//! What must not hurt: garbage, floods, and web pages that aim at loopback.
+//! Tests that the admin server withstands malformed input, connection floods and cross-site
+//! requests from browsers.
 
 use quorate_admin::api::{Code, Problem};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-use crate::common::{Served, http};
+use crate::common::{TestServer, http};
 
-fn problem(answer: &http::Answer) -> Problem {
-    serde_json::from_str(&answer.body).unwrap_or_else(|_| panic!("no problem: {answer:?}"))
+fn parse_problem(response: &http::RawResponse) -> Problem {
+    serde_json::from_str(&response.body).unwrap_or_else(|_| panic!("not a Problem: {response:?}"))
 }
 
 #[tokio::test]
-async fn garbage_ends_the_connection_and_nothing_else() {
-    let mut served = Served::start().await;
+async fn garbage_only_closes_its_connection() {
+    let mut server = TestServer::start().await;
     let mut noise = vec![0_u8; 4096];
     noise
         .iter_mut()
         .enumerate()
-        .for_each(|(at, byte)| *byte = (at * 7) as u8);
+        .for_each(|(index, byte)| *byte = (index * 7) as u8);
     let long_head = format!("GET /{} HTTP/1.1\r\n", "x".repeat(100_000));
     for bytes in [
         &noise[..],
@@ -25,79 +26,79 @@ async fn garbage_ends_the_connection_and_nothing_else() {
         long_head.as_bytes(),
         b"\x16\x03\x01",
     ] {
-        let answer = http::raw(&served, bytes).await;
-        assert!(!answer.contains("200 OK"), "{answer}");
+        let response = http::send_raw(&server, bytes).await;
+        assert!(!response.contains("200 OK"), "{response}");
     }
-    assert_eq!(http::get(&served, "/livez").await.status, 200);
-    assert!(served.node.calls().is_empty());
-    served.stop().await;
+    assert_eq!(http::get(&server, "/livez").await.status, 200);
+    assert!(server.node.calls().is_empty());
+    server.stop().await;
 }
 
 #[tokio::test]
-async fn a_huge_body_is_refused() {
-    let mut served = Served::start().await;
+async fn oversized_body_is_rejected() {
+    let mut server = TestServer::start().await;
     let head = "POST /api/v1/node/join HTTP/1.1\r\nHost: localhost\r\n\
                 Content-Type: application/json\r\n";
-    let declared = http::send(&served, &format!("{head}Content-Length: 4294967296\r\n")).await;
-    assert_eq!(declared.status, 413, "{declared:?}");
-    assert_eq!(problem(&declared).code, Code::Usage);
+    let with_length = http::send(&server, &format!("{head}Content-Length: 4294967296\r\n")).await;
+    assert_eq!(with_length.status, 413, "{with_length:?}");
+    assert_eq!(parse_problem(&with_length).code, Code::Usage);
 
     let chunk = format!("{:x}\r\n{}\r\n", 70_000, " ".repeat(70_000));
     let request = format!("{head}Transfer-Encoding: chunked\r\n\r\n{chunk}");
-    let chunked = http::parse(&http::raw(&served, request.as_bytes()).await);
+    let chunked = http::parse(&http::send_raw(&server, request.as_bytes()).await);
     assert_eq!(chunked.status, 413, "{chunked:?}");
-    assert!(served.node.calls().is_empty());
-    served.stop().await;
+    assert!(server.node.calls().is_empty());
+    server.stop().await;
 }
 
 #[tokio::test]
-async fn a_slow_head_is_cut() {
-    let mut served = Served::start().await;
-    let mut stream = TcpStream::connect(served.address).await.unwrap();
+async fn incomplete_headers_time_out() {
+    let mut server = TestServer::start().await;
+    let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream
         .write_all(b"GET /livez HTTP/1.1\r\nHo")
         .await
         .unwrap();
-    let answer = http::read_to_end(&mut stream).await;
-    assert!(!answer.contains("200 OK"), "{answer}");
-    served.stop().await;
+    let response = http::read_to_end(&mut stream).await;
+    assert!(!response.contains("200 OK"), "{response}");
+    server.stop().await;
 }
 
 #[tokio::test]
-async fn a_host_that_is_not_this_machine_is_refused() {
-    let mut served = Served::start().await;
+async fn non_loopback_host_is_rejected() {
+    let mut server = TestServer::start().await;
     for head in [
         "GET /livez HTTP/1.1\r\nHost: evil.example\r\n",
         "GET /livez HTTP/1.1\r\nHost: localhost\r\nHost: evil.example\r\n",
         "GET http://evil.example/livez HTTP/1.1\r\nHost: localhost\r\n",
         "GET /livez HTTP/1.0\r\n",
     ] {
-        let answer = http::send(&served, head).await;
-        assert_eq!(answer.status, 403, "{head}: {answer:?}");
-        assert_eq!(problem(&answer).code, Code::NotAllowed);
+        let response = http::send(&server, head).await;
+        assert_eq!(response.status, 403, "{head}: {response:?}");
+        assert_eq!(parse_problem(&response).code, Code::NotAllowed);
     }
-    let port = served.address.port();
-    let named = format!("GET /livez HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n");
-    assert_eq!(http::send(&served, &named).await.status, 200);
-    served.stop().await;
+    let port = server.address.port();
+    let loopback_request = format!("GET /livez HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n");
+    assert_eq!(http::send(&server, &loopback_request).await.status, 200);
+    server.stop().await;
 }
 
 #[tokio::test]
-async fn a_form_of_a_web_page_is_no_request() {
-    let mut served = Served::start().await;
+async fn post_without_json_content_type_is_rejected() {
+    let mut server = TestServer::start().await;
     for content_type in ["", "Content-Type: text/plain\r\n"] {
         let head = format!("POST /api/v1/node/leave HTTP/1.1\r\nHost: localhost\r\n{content_type}");
-        let answer = http::send(&served, &head).await;
-        assert_eq!(answer.status, 415, "{answer:?}");
-        assert_eq!(problem(&answer).code, Code::Usage);
+        let response = http::send(&server, &head).await;
+        assert_eq!(response.status, 415, "{response:?}");
+        assert_eq!(parse_problem(&response).code, Code::Usage);
     }
-    assert!(served.node.calls().is_empty());
-    served.stop().await;
+    assert!(server.node.calls().is_empty());
+    server.stop().await;
 }
 
 #[tokio::test]
-async fn every_refusal_is_a_problem() {
-    let mut served = Served::start().await;
+async fn bad_requests_return_a_problem_body() {
+    let mut server = TestServer::start().await;
     let post = |path: &str, body: &str| {
         format!(
             "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
@@ -121,50 +122,50 @@ async fn every_refusal_is_a_problem() {
         ),
         (post("/api/v1/tokens", r#"{"role":"admin","ttl_s":1}"#), 422),
     ] {
-        let answer = http::parse(&http::raw(&served, request.as_bytes()).await);
-        assert_eq!(answer.status, status, "{request}: {answer:?}");
-        assert_eq!(problem(&answer).code, Code::Usage, "{request}");
+        let response = http::parse(&http::send_raw(&server, request.as_bytes()).await);
+        assert_eq!(response.status, status, "{request}: {response:?}");
+        assert_eq!(parse_problem(&response).code, Code::Usage, "{request}");
     }
-    assert!(served.node.calls().is_empty());
-    served.stop().await;
+    assert!(server.node.calls().is_empty());
+    server.stop().await;
 }
 
 #[tokio::test]
-async fn retry_after_tells_try_again_from_unavailable() {
-    let mut served = Served::start().await;
-    for (code, retries) in [(Code::TryAgain, true), (Code::Unavailable, false)] {
-        served.node.script.lock().unwrap().problem = Some(Problem::new(code, "busy"));
-        let answer = http::get(&served, "/api/v1/cluster/status").await;
-        assert_eq!(answer.status, 503);
+async fn retry_after_is_set_only_for_try_again() {
+    let mut server = TestServer::start().await;
+    for (code, has_retry_after) in [(Code::TryAgain, true), (Code::Unavailable, false)] {
+        server.node.script.lock().unwrap().problem = Some(Problem::new(code, "busy"));
+        let response = http::get(&server, "/api/v1/cluster/status").await;
+        assert_eq!(response.status, 503);
         assert_eq!(
-            answer.head.contains("retry-after: 1"),
-            retries,
-            "{answer:?}"
+            response.head.contains("retry-after: 1"),
+            has_retry_after,
+            "{response:?}"
         );
     }
-    served.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test]
 async fn tokens_are_not_cached() {
-    let mut served = Served::start().await;
-    let answer = http::get(&served, "/api/v1/tokens").await;
+    let mut server = TestServer::start().await;
+    let response = http::get(&server, "/api/v1/tokens").await;
     assert!(
-        answer.head.contains("cache-control: no-store"),
-        "{answer:?}"
+        response.head.contains("cache-control: no-store"),
+        "{response:?}"
     );
-    served.stop().await;
+    server.stop().await;
 }
 
-/// Idle connections take up room, for a few seconds each.
+/// Idle connections fill the connection limit only until their header timeout expires.
 #[tokio::test]
-async fn more_connections_than_there_is_room_for() {
-    let mut served = Served::start().await;
+async fn idle_connections_do_not_lock_out_clients() {
+    let mut server = TestServer::start().await;
     let mut idle = Vec::new();
     for _ in 0..300 {
-        idle.push(TcpStream::connect(served.address).await.unwrap());
+        idle.push(TcpStream::connect(server.address).await.unwrap());
     }
-    assert_eq!(http::get(&served, "/livez").await.status, 200);
+    assert_eq!(http::get(&server, "/livez").await.status, 200);
     drop(idle);
-    served.stop().await;
+    server.stop().await;
 }

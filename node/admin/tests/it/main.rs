@@ -1,4 +1,4 @@
-//! Integration tests, linked as one binary.
+//! Integration tests of the admin API server and client, linked as one binary.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

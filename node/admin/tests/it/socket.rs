@@ -1,4 +1,5 @@
-//! The file of the admin socket: who may open it, when it appears and goes.
+//! Tests how the admin API listens: the socket file's permissions and cleanup, shutdown, and the
+//! restriction of TCP to loopback.
 
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
@@ -8,81 +9,85 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 
 use crate::common::scripted_node::ScriptedNode;
-use crate::common::{Served, mode};
+use crate::common::{TestServer, permission_bits};
 
 #[tokio::test]
-async fn only_the_owner_may_open_it_and_it_goes_at_the_end() {
-    let mut served = Served::start().await;
-    assert_eq!(mode(&served.socket), 0o600);
-    let names = |served: &Served| std::fs::read_dir(served.folder.path()).unwrap().count();
-    assert_eq!(names(&served), 1, "the birthplace is gone");
-    served.stop().await;
-    assert_eq!(names(&served), 0);
+async fn socket_is_private_and_removed_on_shutdown() {
+    let mut server = TestServer::start().await;
+    assert_eq!(permission_bits(&server.socket), 0o600);
+    let count_entries = |server: &TestServer| std::fs::read_dir(server.dir.path()).unwrap().count();
+    assert_eq!(
+        count_entries(&server),
+        1,
+        "staging directory was not removed"
+    );
+    server.stop().await;
+    assert_eq!(count_entries(&server), 0);
 }
 
 #[tokio::test]
-async fn a_socket_left_behind_is_replaced() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("admin.sock");
+async fn stale_socket_is_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("admin.sock");
     drop(UnixListener::bind(&file).unwrap());
-    let half_born = folder.path().join(".sock");
-    std::fs::create_dir(&half_born).unwrap();
-    drop(UnixListener::bind(half_born.join("s")).unwrap());
+    let staging_dir = dir.path().join(".sock");
+    std::fs::create_dir(&staging_dir).unwrap();
+    drop(UnixListener::bind(staging_dir.join("s")).unwrap());
 
     let _socket = AdminSocket::bind(&file).await.unwrap();
-    assert_eq!(mode(&file), 0o600);
+    assert_eq!(permission_bits(&file), 0o600);
     UnixStream::connect(&file).await.unwrap();
 }
 
 #[tokio::test]
-async fn what_another_uses_stays() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("admin.sock");
+async fn live_socket_or_regular_file_is_not_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("admin.sock");
     let _other = UnixListener::bind(&file).unwrap();
     let error = AdminSocket::bind(&file).await.unwrap_err();
     assert!(matches!(error, BindError::InUse(_)), "{error}");
     UnixStream::connect(&file).await.unwrap();
 
-    let text = folder.path().join("notes.txt");
-    std::fs::write(&text, "mine").unwrap();
-    let error = AdminSocket::bind(&text).await.unwrap_err();
+    let regular_file = dir.path().join("notes.txt");
+    std::fs::write(&regular_file, "mine").unwrap();
+    let error = AdminSocket::bind(&regular_file).await.unwrap_err();
     assert!(matches!(error, BindError::NotASocket(_)), "{error}");
-    assert_eq!(std::fs::read_to_string(&text).unwrap(), "mine");
+    assert_eq!(std::fs::read_to_string(&regular_file).unwrap(), "mine");
 }
 
 #[tokio::test]
-async fn a_path_that_is_too_long_is_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let error = AdminSocket::bind(&folder.path().join("x".repeat(108)))
+async fn unusable_path_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let error = AdminSocket::bind(&dir.path().join("x".repeat(108)))
         .await
         .unwrap_err();
     assert!(matches!(error, BindError::PathTooLong(_)), "{error}");
-    let error = AdminSocket::bind(&folder.path().join("none/admin.sock"))
+    let error = AdminSocket::bind(&dir.path().join("none/admin.sock"))
         .await
         .unwrap_err();
     assert!(error.to_string().contains("none/admin.sock"), "{error}");
 }
 
 #[tokio::test]
-async fn stopping_does_not_wait_for_a_client_for_ever() {
-    let mut served = Served::start().await;
-    let mut stuck = UnixStream::connect(&served.socket).await.unwrap();
+async fn shutdown_does_not_hang_on_stalled_client() {
+    let mut server = TestServer::start().await;
+    let mut stalled = UnixStream::connect(&server.socket).await.unwrap();
     let head = b"POST /api/v1/tokens HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\n\
         Content-Type: application/json\r\nContent-Length: 10\r\n\r\n";
-    stuck.write_all(head).await.unwrap();
+    stalled.write_all(head).await.unwrap();
     // The interim response shows that the server is waiting for the body.
     let mut status = [0; 12];
-    stuck.read_exact(&mut status).await.unwrap();
+    stalled.read_exact(&mut status).await.unwrap();
     assert_eq!(&status, b"HTTP/1.1 100");
-    served.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test]
-async fn tcp_is_for_loopback_alone() {
+async fn tcp_server_requires_loopback() {
     let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
-    let served = serve_tcp(listener, Arc::new(ScriptedNode::default()), async {}).await;
+    let result = serve_tcp(listener, Arc::new(ScriptedNode::default()), async {}).await;
     assert!(
-        matches!(served, Err(BindError::NotLoopback(_))),
-        "{served:?}"
+        matches!(result, Err(BindError::NotLoopback(_))),
+        "{result:?}"
     );
 }

@@ -1,4 +1,5 @@
-//! Two-way bridges from another broker to a cluster.
+//! Tests of two-way MQTT bridges between another broker and a Quorate cluster. A bridge must
+//! preserve QoS and the retain flag, and must not receive its own messages back.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -11,9 +12,10 @@ use quorate_mqtt::version::Version;
 
 use crate::client::{Client, message};
 use crate::support::ports::free_port;
-use crate::support::wait::until;
-use crate::tiers::fixture::{Tiers, client};
+use crate::support::wait::wait_until;
+use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
 
+/// Topic on which mosquitto reports the bridge as up (`1`) or down (`0`).
 const BRIDGE_STATE_TOPIC: &str = "$SYS/broker/connection/edge/state";
 
 /// A mosquitto broker that bridges `data/#` in both directions. Killed on drop.
@@ -23,7 +25,7 @@ struct Mosquitto {
 }
 
 impl Mosquitto {
-    fn start(home: &Path, remote: SocketAddr, options: &str) -> Self {
+    fn start(dir: &Path, remote: SocketAddr, options: &str) -> Self {
         let port = free_port();
         let config = [
             &format!("listener {port} 127.0.0.1"),
@@ -35,17 +37,17 @@ impl Mosquitto {
             "topic data/# both 2",
             options,
         ];
-        let path = home.join("mosquitto.conf");
+        let path = dir.join("mosquitto.conf");
         fs::write(&path, config.join("\n") + "\n").unwrap();
         let process = Command::new("/usr/sbin/mosquitto")
             .arg("-c")
             .arg(path)
             .spawn();
         let mosquitto = Self {
-            process: process.expect("the mosquitto package is installed"),
+            process: process.expect("mosquitto should be installed"),
             address: ([127, 0, 0, 1], port).into(),
         };
-        until("mosquitto listens", || {
+        wait_until("mosquitto is listening", || {
             TcpStream::connect(mosquitto.address).map_err(|error| error.to_string())
         });
         mosquitto
@@ -60,70 +62,72 @@ impl Drop for Mosquitto {
 }
 
 /// The clients on one side of the bridge.
-struct Side {
+struct BridgeSide {
     publisher: Client,
     subscriber: Client,
 }
 
-impl Side {
+impl BridgeSide {
     fn connect(address: SocketAddr) -> Self {
-        let mut subscriber = client(address, "subscriber");
+        let mut subscriber = connect_v5(address, "subscriber");
         let options = SubscriptionOptions {
             retain_as_published: true,
-            ..SubscriptionOptions::of_qos(QoS::ExactlyOnce)
+            ..SubscriptionOptions::from_qos(QoS::ExactlyOnce)
         };
         subscriber.subscribe(&[("data/test/#", options)]);
         Self {
-            publisher: client(address, "publisher"),
+            publisher: connect_v5(address, "publisher"),
             subscriber,
         }
     }
 }
 
-fn retained<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
+fn retained_message<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
     Publish {
         retain: true,
         ..message(topic, QoS::AtLeastOnce, payload)
     }
 }
 
+/// Bridges mosquitto to a cluster, with `options` appended to the bridge configuration, and checks
+/// that each message reaches both sides exactly once.
 fn check_two_way_bridge(options: &str) {
-    let home = tempfile::tempdir().unwrap();
-    let tiers = Tiers::start(home.path(), 1, 2);
-    let mut monitor = client(tiers.address(1), "monitor");
-    monitor.publish(&retained("data/ready", b"ready"));
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TwoTierCluster::start(dir.path(), 1, 2);
+    let mut monitor = connect_v5(cluster.address(1), "monitor");
+    monitor.publish(&retained_message("data/ready", b"ready"));
     monitor.subscribe_to(BRIDGE_STATE_TOPIC, QoS::AtLeastOnce);
-    let mosquitto = Mosquitto::start(home.path(), tiers.address(0), options);
-    monitor.take_message(BRIDGE_STATE_TOPIC, b"1");
-    // The retained message crosses once the bridge has subscribed.
-    let mut probe = client(mosquitto.address, "probe");
+    let mosquitto = Mosquitto::start(dir.path(), cluster.address(0), options);
+    monitor.expect_and_ack(BRIDGE_STATE_TOPIC, b"1");
+    // The retained message crosses the bridge once the bridge has subscribed.
+    let mut probe = connect_v5(mosquitto.address, "probe");
     probe.subscribe_to("data/ready", QoS::AtMostOnce);
-    probe.take_message("data/ready", b"ready");
+    probe.expect_and_ack("data/ready", b"ready");
 
-    let mut sides = [mosquitto.address, tiers.address(1)].map(Side::connect);
+    let mut sides = [mosquitto.address, cluster.address(1)].map(BridgeSide::connect);
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         for retain in [false, true] {
             // Directions alternate, so a looped copy would arrive before the next message and fail
-            // `take_message`.
-            for (step, from) in [0, 1, 0, 1].into_iter().enumerate() {
+            // `expect_and_ack`.
+            for (step, sender_side) in [0, 1, 0, 1].into_iter().enumerate() {
                 let topic = format!("data/test/{qos:?}/{retain}/{step}");
-                sides[from].publisher.publish(&Publish {
+                sides[sender_side].publisher.publish(&Publish {
                     retain,
                     ..message(&topic, qos, b"x")
                 });
                 for side in &mut sides {
-                    let received = side.subscriber.take_message(&topic, b"x");
-                    let publish = received.publish();
+                    let received = side.subscriber.expect_and_ack(&topic, b"x");
+                    let publish = received.as_publish();
                     assert_eq!((publish.qos, publish.retain), (qos, retain), "{topic}");
                 }
             }
         }
     }
     for side in &mut sides {
-        side.subscriber.expect_silence();
+        side.subscriber.expect_nothing_pending();
     }
     drop(mosquitto);
-    monitor.take_message(BRIDGE_STATE_TOPIC, b"0");
+    monitor.expect_and_ack(BRIDGE_STATE_TOPIC, b"0");
 }
 
 #[test]
@@ -140,10 +144,10 @@ fn clean_session_mqtt_3_1_mosquitto_bridge_does_not_loop() {
 
 #[test]
 fn bridge_keeps_no_local_and_retain_as_published_on_another_node() {
-    let home = tempfile::tempdir().unwrap();
-    let tiers = Tiers::start(home.path(), 1, 2);
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TwoTierCluster::start(dir.path(), 1, 2);
     let connect = |node| {
-        let mut bridge = Client::open(tiers.address(node), Version::V3_1_1);
+        let mut bridge = Client::open(cluster.address(node), Version::V3_1_1);
         bridge.connect(&Connect {
             is_bridge: true,
             clean_start: false,
@@ -151,17 +155,17 @@ fn bridge_keeps_no_local_and_retain_as_published_on_another_node() {
         });
         bridge
     };
-    let mut other = client(tiers.address(0), "other");
+    let mut other = connect_v5(cluster.address(0), "other");
     let mut bridge = connect(0);
     bridge.subscribe_to("t", QoS::AtLeastOnce);
-    bridge.publish(&retained("t", b"own, first node"));
-    bridge.leave();
-    other.publish(&retained("t", b"backlog"));
+    bridge.publish(&retained_message("t", b"own, first node"));
+    bridge.disconnect();
+    other.publish(&retained_message("t", b"backlog"));
 
     let mut bridge = connect(1);
-    assert!(bridge.take_message("t", b"backlog").publish().retain);
-    bridge.publish(&retained("t", b"own, second node"));
-    other.publish(&retained("t", b"sentinel"));
-    assert!(bridge.take_message("t", b"sentinel").publish().retain);
-    bridge.expect_silence();
+    assert!(bridge.expect_and_ack("t", b"backlog").as_publish().retain);
+    bridge.publish(&retained_message("t", b"own, second node"));
+    other.publish(&retained_message("t", b"sentinel"));
+    assert!(bridge.expect_and_ack("t", b"sentinel").as_publish().retain);
+    bridge.expect_nothing_pending();
 }

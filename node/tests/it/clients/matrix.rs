@@ -1,4 +1,5 @@
-//! What every client is to show, over which transport and in which version.
+//! The interoperability test matrix: the scenarios that every third-party MQTT client must pass,
+//! and the transports and protocol versions to run them with.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Version {
@@ -28,7 +29,7 @@ pub(crate) enum Transport {
 impl Transport {
     pub(crate) const ALL: [Self; 4] = [Self::Tcp, Self::Tls, Self::Ws, Self::Wss];
 
-    /// As a listener's kind in the configuration.
+    /// The listener type as written in the node configuration.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -39,6 +40,7 @@ impl Transport {
     }
 }
 
+/// One broker behaviour, checked through each client library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scenario {
     Qos0,
@@ -92,15 +94,16 @@ impl Scenario {
         Self::AssignedClientId,
     ];
 
-    pub(crate) fn all_of(version: Version) -> Vec<Self> {
-        let mut all = Self::BOTH_VERSIONS.to_vec();
+    /// Returns the scenarios that apply to `version`.
+    pub(crate) fn for_version(version: Version) -> Vec<Self> {
+        let mut scenarios = Self::BOTH_VERSIONS.to_vec();
         if version == Version::V5 {
-            all.extend(Self::ONLY_V5);
+            scenarios.extend(Self::ONLY_V5);
         }
-        all
+        scenarios
     }
 
-    /// As the programs in Python and JavaScript know it.
+    /// The name by which the Python and JavaScript test programs select the scenario.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Qos0 => "qos-0",

@@ -1,12 +1,17 @@
-//! Other people's clients against the binary: paho-mqtt, MQTT.js, mosquitto's and
-//! rumqttc, each over every transport that it has and in both versions.
+//! Interoperability tests: third-party MQTT clients against real `quorate` processes, over every
+//! transport that each client supports and in MQTT 3.1.1 and 5.0.
 //!
-//! rumqttc runs with all other tests. The others need programs from outside and are
-//! ignored; `.ci/run clients` installs those and runs them.
+//! - `matrix`: the scenarios, transports and protocol versions.
+//! - `shared_cluster`: the two nodes that the scenarios run against.
+//! - `rumqtt`, `mosquitto`, `paho_mqttjs`: the scenarios for each client.
+//! - `bridge`: MQTT bridges from another broker.
+//!
+//! rumqttc runs with the regular test suite. Tests that need external programs are ignored by
+//! default; `.ci/run clients` installs the programs and runs them.
 
 mod bridge;
 mod matrix;
 mod mosquitto;
-mod programs;
+mod paho_mqttjs;
 mod rumqtt;
-mod served;
+mod shared_cluster;

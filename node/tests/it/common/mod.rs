@@ -1,4 +1,5 @@
-//! A node that answers from a script, and the binary that asks it.
+//! Helpers for running the `quorate` binary as a command-line client, and a scripted admin API
+//! server to run it against.
 
 #[path = "../../../admin/tests/it/common/scripted_node.rs"]
 #[allow(dead_code)]
@@ -17,16 +18,16 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// How the binary ended.
+/// The exit code and captured output of a finished command.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct CommandOutput {
     pub(crate) code: i32,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
-/// The binary, with nothing of this environment that it would heed.
-/// `TEST_QUORATE_BINARY` (an absolute path) overrides the binary that Cargo built.
+/// Builds a command for the `quorate` binary, with the environment variables that would affect it
+/// removed. `TEST_QUORATE_BINARY` (an absolute path) overrides the binary that Cargo built.
 pub(crate) fn quorate(arguments: &[&str]) -> Command {
     let binary = std::env::var_os("TEST_QUORATE_BINARY")
         .unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into());
@@ -43,7 +44,8 @@ pub(crate) fn quorate(arguments: &[&str]) -> Command {
     command
 }
 
-pub(crate) fn end(mut command: Command, input: &str) -> Ended {
+/// Runs `command` with `input` on stdin and waits for it to exit.
+pub(crate) fn run_to_exit(mut command: Command, input: &str) -> CommandOutput {
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -56,94 +58,107 @@ pub(crate) fn end(mut command: Command, input: &str) -> Ended {
         .write_all(input.as_bytes())
         .unwrap();
     let output = child.wait_with_output().unwrap();
-    Ended {
-        code: output.status.code().expect("no signal ended it"),
+    CommandOutput {
+        code: output
+            .status
+            .code()
+            .expect("the command was killed by a signal"),
         stdout: String::from_utf8(output.stdout).unwrap(),
         stderr: String::from_utf8(output.stderr).unwrap(),
     }
 }
 
-pub(crate) fn run(arguments: &[&str]) -> Ended {
-    end(quorate(arguments), "")
+/// Runs `quorate` with `arguments` and an empty stdin.
+pub(crate) fn run(arguments: &[&str]) -> CommandOutput {
+    run_to_exit(quorate(arguments), "")
 }
 
-/// A scripted node that is served in a data directory.
-pub(crate) struct Served {
+/// Serves the admin API of a scripted (fake) node on a Unix socket in a temporary data directory.
+pub(crate) struct ScriptedServer {
     pub(crate) node: Arc<ScriptedNode>,
-    pub(crate) folder: TempDir,
-    stop: oneshot::Sender<()>,
-    server: JoinHandle<()>,
+    pub(crate) data_dir: TempDir,
+    shutdown_tx: oneshot::Sender<()>,
+    task: JoinHandle<()>,
 }
 
-impl Served {
+impl ScriptedServer {
     pub(crate) async fn start() -> Self {
         let node = Arc::new(ScriptedNode::default());
-        let folder = tempfile::tempdir().unwrap();
-        let socket = AdminSocket::bind(&folder.path().join("admin.sock"))
+        let data_dir = tempfile::tempdir().unwrap();
+        let socket = AdminSocket::bind(&data_dir.path().join("admin.sock"))
             .await
             .unwrap();
-        let (stop, stopped) = oneshot::channel::<()>();
-        let server = tokio::spawn(serve_unix(socket, node.clone(), stopped.map(|_| ())));
+        let (shutdown_tx, shutdown_rx) = oneshot::channel::<()>();
+        let task = tokio::spawn(serve_unix(socket, node.clone(), shutdown_rx.map(|_| ())));
         Self {
             node,
-            folder,
-            stop,
-            server,
+            data_dir,
+            shutdown_tx,
+            task,
         }
     }
 
-    pub(crate) fn changes(&self) -> Vec<String> {
+    /// The state-changing API calls that the node has received, in order.
+    pub(crate) fn mutating_calls(&self) -> Vec<String> {
         self.node.changes()
     }
 
+    /// Builds a `quorate` command that connects to this server.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = quorate(arguments);
-        command.arg("--dir").arg(self.folder.path());
+        command.arg("--dir").arg(self.data_dir.path());
         command
     }
 
-    pub(crate) async fn run(&self, arguments: &[&str]) -> Ended {
+    pub(crate) async fn run(&self, arguments: &[&str]) -> CommandOutput {
         self.run_with(arguments, "", |_| ()).await
     }
 
+    /// Runs `quorate` against this server with `input` on stdin. `configure` may modify the command
+    /// first.
     pub(crate) async fn run_with(
         &self,
         arguments: &[&str],
         input: &'static str,
-        adapt: impl FnOnce(&mut Command),
-    ) -> Ended {
+        configure: impl FnOnce(&mut Command),
+    ) -> CommandOutput {
         let mut command = self.command(arguments);
-        adapt(&mut command);
-        spawn_blocking(move || end(command, input)).await.unwrap()
+        configure(&mut command);
+        spawn_blocking(move || run_to_exit(command, input))
+            .await
+            .unwrap()
     }
 
     pub(crate) async fn stop(self) {
-        drop(self.stop);
-        self.server.await.unwrap();
+        drop(self.shutdown_tx);
+        self.task.await.unwrap();
     }
 }
 
-pub(crate) fn step(step: &str, done: Option<u64>) -> Operation {
+/// A join operation in progress at the step called `name`. If `done` is set, the operation reports
+/// that progress out of 3400.
+pub(crate) fn running_operation(name: &str, done: Option<u64>) -> Operation {
     Operation {
         kind: OperationKind::Join,
-        step: step.to_owned(),
+        step: name.to_owned(),
         done,
         total: done.map(|_| 3_400),
-        obstacle: None,
+        last_error: None,
         finished: None,
     }
 }
 
-pub(crate) fn finished(message: &str, error: Option<Problem>) -> Operation {
-    let mut work = step("done", None);
-    work.finished = Some(OperationResult {
+/// A completed join operation, which failed if `error` is set.
+pub(crate) fn finished_operation(message: &str, error: Option<Problem>) -> Operation {
+    let mut operation = running_operation("done", None);
+    operation.finished = Some(OperationResult {
         ok: error.is_none(),
         message: message.to_owned(),
         error,
     });
-    work
+    operation
 }
 
-pub(crate) fn absent(folder: &Path) -> String {
-    folder.join("absent").display().to_string()
+pub(crate) fn nonexistent_path(parent: &Path) -> String {
+    parent.join("absent").display().to_string()
 }

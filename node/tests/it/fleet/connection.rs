@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const SESSION_EXPIRY_S: u32 = 3_600;
-const READ_BYTES: usize = 1_024;
+const READ_CHUNK_BYTES: usize = 1_024;
 
 pub(super) struct Connection {
     stream: TcpStream,
@@ -30,17 +30,20 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn clean(address: SocketAddr, id: &str) -> io::Result<Self> {
-        let (connection, _) = Self::open(address, Connect::new(Version::V5, id)).await?;
+    pub(super) async fn connect_clean(address: SocketAddr, client_id: &str) -> io::Result<Self> {
+        let (connection, _) = Self::open(address, Connect::new(Version::V5, client_id)).await?;
         Ok(connection)
     }
 
-    /// Also returns the Session Present flag.
-    pub(super) async fn persistent(address: SocketAddr, id: &str) -> io::Result<(Self, bool)> {
+    /// Connects with a persistent session. Also returns the Session Present flag.
+    pub(super) async fn connect_persistent(
+        address: SocketAddr,
+        client_id: &str,
+    ) -> io::Result<(Self, bool)> {
         let connect = Connect {
             clean_start: false,
             session_expiry_s: Some(SESSION_EXPIRY_S),
-            ..Connect::new(Version::V5, id)
+            ..Connect::new(Version::V5, client_id)
         };
         Self::open(address, connect).await
     }
@@ -57,7 +60,7 @@ impl Connection {
         connection.queue(&Packet::Connect(connect));
         let session_present = match timeout(CONNECT_TIMEOUT, connection.receive()).await?? {
             Packet::ConnAck(ack) if !ack.reason.is_error() => ack.session_present,
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_packet_error(&other)),
         };
         Ok((connection, session_present))
     }
@@ -66,7 +69,7 @@ impl Connection {
     pub(super) async fn subscribe(&mut self, filters: &[String]) -> io::Result<()> {
         let requests = filters.iter().map(|filter| FilterRequest {
             filter,
-            options: SubscriptionOptions::of_qos(QoS::AtLeastOnce),
+            options: SubscriptionOptions::from_qos(QoS::AtLeastOnce),
         });
         let mut bytes = Vec::new();
         SubscribeRequests::write(requests, Version::V5, &mut bytes);
@@ -74,12 +77,12 @@ impl Connection {
             packet_id: PacketId::FIRST,
             subscription_id: None,
             user_properties: Default::default(),
-            requests: SubscribeRequests::of(&bytes),
+            requests: SubscribeRequests::from_encoded(&bytes),
         }));
-        let granted = |reason: ReasonCode| reason == ReasonCode::GrantedQoS1;
+        let is_granted = |reason: ReasonCode| reason == ReasonCode::GrantedQoS1;
         match self.receive().await? {
-            Packet::SubAck(ack) if ack.reasons.iter().all(granted) => Ok(()),
-            other => Err(unexpected(&other)),
+            Packet::SubAck(ack) if ack.reasons.iter().all(is_granted) => Ok(()),
+            other => Err(unexpected_packet_error(&other)),
         }
     }
 
@@ -105,11 +108,11 @@ impl Connection {
 
     /// Returns the next packet. Cancel safe.
     pub(super) async fn receive(&mut self) -> io::Result<Packet<'_>> {
-        let (first, body_bytes) = loop {
+        let (first_byte, body_bytes) = loop {
             let split = frame::split(&self.input[self.consumed..], usize::MAX).unwrap();
-            if let Split::Whole { frame, bytes } = split {
+            if let Split::Complete { frame, bytes } = split {
                 self.consumed += bytes;
-                break (frame.first, frame.body.len());
+                break (frame.first_byte, frame.body.len());
             }
             while !self.output.is_empty() {
                 let written = self.stream.write(&self.output).await?;
@@ -117,17 +120,17 @@ impl Connection {
             }
             self.input.drain(..self.consumed);
             self.consumed = 0;
-            self.input.reserve(READ_BYTES);
+            self.input.reserve(READ_CHUNK_BYTES);
             if self.stream.read_buf(&mut self.input).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         };
         let body = &self.input[self.consumed - body_bytes..self.consumed];
-        Ok(decode(Version::V5, Frame { first, body }).unwrap())
+        Ok(decode(Version::V5, Frame { first_byte, body }).unwrap())
     }
 }
 
-pub(super) fn unexpected(packet: &Packet<'_>) -> io::Error {
+pub(super) fn unexpected_packet_error(packet: &Packet<'_>) -> io::Error {
     let reason = match packet {
         Packet::ConnAck(ack) => Some(ack.reason),
         Packet::PubAck(ack) => Some(ack.reason),

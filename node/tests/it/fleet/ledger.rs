@@ -1,4 +1,5 @@
-//! Records the acknowledgement and delivery of every message, and checks delivery order.
+//! Records when each message of a fleet test is acknowledged and delivered, and checks that the
+//! messages of a topic are delivered in order. Topics and messages are identified by index.
 
 use std::time::Instant;
 
@@ -6,12 +7,13 @@ struct Message {
     topic: usize,
     /// The preceding message on the same topic.
     previous: Option<usize>,
-    acked: Option<Instant>,
-    delivered: Option<Instant>,
+    acked_at: Option<Instant>,
+    delivered_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Counts {
+    /// Messages registered with [`Ledger::plan`], whether or not they have been published yet.
     pub(super) planned: usize,
     pub(super) acked: usize,
     pub(super) delivered: usize,
@@ -44,8 +46,8 @@ impl Ledger {
         self.messages.push(Message {
             topic,
             previous: self.last_by_topic[topic].replace(id),
-            acked: None,
-            delivered: None,
+            acked_at: None,
+            delivered_at: None,
         });
         self.counts.planned += 1;
         id
@@ -56,25 +58,25 @@ impl Ledger {
     }
 
     pub(super) fn record_ack(&mut self, id: usize) {
-        self.messages[id].acked = Some(Instant::now());
+        self.messages[id].acked_at = Some(Instant::now());
         self.counts.acked += 1;
     }
 
     /// QoS 1 allows redelivery, so only first deliveries have to be in order.
     pub(super) fn record_delivery(&mut self, id: usize) {
         let message = &self.messages[id];
-        if message.delivered.is_some() {
+        if message.delivered_at.is_some() {
             self.counts.duplicates += 1;
             return;
         }
         if let Some(previous) = message.previous {
             assert!(
-                self.messages[previous].delivered.is_some(),
+                self.messages[previous].delivered_at.is_some(),
                 "topic {}: message {id} arrived, but its predecessor {previous} has not",
                 message.topic
             );
         }
-        self.messages[id].delivered = Some(Instant::now());
+        self.messages[id].delivered_at = Some(Instant::now());
         self.counts.delivered += 1;
     }
 
@@ -83,13 +85,13 @@ impl Ledger {
     pub(super) fn backlog_deliveries(&self, time: Instant) -> Vec<Instant> {
         self.messages
             .iter()
-            .filter(|message| message.acked.is_some_and(|acked| acked <= time))
+            .filter(|message| message.acked_at.is_some_and(|acked_at| acked_at <= time))
             .map(|message| {
                 message
-                    .delivered
+                    .delivered_at
                     .expect("an acknowledged message is missing")
             })
-            .filter(|delivered| *delivered > time)
+            .filter(|delivered_at| *delivered_at > time)
             .collect()
     }
 }

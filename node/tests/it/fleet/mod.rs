@@ -1,4 +1,7 @@
-//! Full-size fleet events against a cluster of processes with default settings.
+//! Large-scale scenarios: a fleet of thousands of MQTT devices with persistent sessions
+//! disconnects, fails over or catches up, against a cluster of processes with default settings.
+//! `scenario` drives the cluster, `workload` runs the clients over `connection`, and `ledger`
+//! checks delivery.
 //!
 //! Run these one at a time against a release build:
 //!
@@ -21,8 +24,8 @@ use scenario::{PRIMARY, STANDBY, Scenario};
 use workload::{FilterKind, Fleet};
 
 /// Messages per second, over all publishers.
-const RATE: usize = 4_000;
-const MESSAGES: usize = 20 * RATE;
+const PUBLISH_RATE: usize = 4_000;
+const MESSAGE_COUNT: usize = 20 * PUBLISH_RATE;
 
 fn session_count(default: usize) -> usize {
     std::env::var("FLEET_SESSIONS").map_or(default, |count| {
@@ -41,14 +44,14 @@ fn backlog_is_delivered_after_replicant_failover() {
         filters: FilterKind::Exact,
     });
     scenario.subscribe();
-    scenario.publish((0..sessions).cycle().take(MESSAGES), RATE);
-    scenario.wait_acked(MESSAGES / 10);
+    scenario.publish((0..sessions).cycle().take(MESSAGE_COUNT), PUBLISH_RATE);
+    scenario.wait_acked(MESSAGE_COUNT / 10);
 
-    let killed = Instant::now();
+    let killed_at = Instant::now();
     scenario.kill_primary();
-    let reconnected = scenario.wait_connected(sessions);
+    let reconnected_at = scenario.wait_connected(sessions);
     scenario.wait_delivered();
-    scenario.report_recovery(killed, reconnected);
+    scenario.report_recovery(killed_at, reconnected_at);
 }
 
 #[test]
@@ -63,16 +66,16 @@ fn offline_wildcard_sessions_catch_up_despite_core_failure() {
     });
     scenario.subscribe();
     scenario.disconnect();
-    scenario.publish((0..sessions).cycle().take(MESSAGES), RATE);
-    scenario.wait_acked(MESSAGES);
+    scenario.publish((0..sessions).cycle().take(MESSAGE_COUNT), PUBLISH_RATE);
+    scenario.wait_acked(MESSAGE_COUNT);
 
-    let started = Instant::now();
+    let started_at = Instant::now();
     scenario.resume(STANDBY, Duration::from_secs(5));
     scenario.wait_connected(sessions / 4);
-    scenario.kill_core_followed_by(STANDBY);
-    let reconnected = scenario.wait_connected(sessions);
+    scenario.kill_upstream_core_of(STANDBY);
+    let reconnected_at = scenario.wait_connected(sessions);
     scenario.wait_delivered();
-    scenario.report_recovery(started, reconnected);
+    scenario.report_recovery(started_at, reconnected_at);
 }
 
 #[test]
@@ -85,7 +88,7 @@ fn mass_disconnect_does_not_force_snapshots() {
         filters: FilterKind::Exact,
     };
     // 11 is below 50 and coprime with it, so a sample covers every session and filter position.
-    let sample = |first: usize| (first..fleet.topics()).step_by(11);
+    let sample = |first: usize| (first..fleet.topic_count()).step_by(11);
     let mut scenario = Scenario::start(fleet);
     scenario.require_stability();
     scenario.subscribe();
@@ -94,15 +97,15 @@ fn mass_disconnect_does_not_force_snapshots() {
 
     scenario.resume(PRIMARY, Duration::ZERO);
     scenario.wait_connected(fleet.sessions);
-    scenario.publish(sample(0), RATE);
+    scenario.publish(sample(0), PUBLISH_RATE);
     scenario.wait_delivered();
     scenario.probe();
 
-    let killed = scenario.kill_primary();
+    let killed_node = scenario.kill_primary();
     scenario.wait_connected(fleet.sessions);
     // Marking the node down removes all of its routes, which is another large change.
-    scenario.wait_marked_down(&killed);
-    scenario.publish(sample(1), RATE);
+    scenario.wait_marked_down(&killed_node);
+    scenario.publish(sample(1), PUBLISH_RATE);
     scenario.wait_delivered();
     scenario.probe();
 }
@@ -124,7 +127,7 @@ fn client_with_huge_filters_does_not_force_snapshots() {
         scenario.probe();
         scenario.resume(replicant, Duration::ZERO);
         scenario.wait_connected(1);
-        scenario.publish(0..fleet.topics(), 250);
+        scenario.publish(0..fleet.topic_count(), 250);
         scenario.wait_delivered();
         scenario.probe();
     }

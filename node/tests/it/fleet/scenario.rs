@@ -1,4 +1,5 @@
-//! Drives a cluster and its workload from the test thread, and watches for stalls.
+//! Drives a fleet test from the test thread: starts a cluster of cores and replicants (the nodes
+//! that serve MQTT clients), runs the client workload, kills nodes and fails if progress stalls.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,8 +13,8 @@ use tokio::task::JoinSet;
 use super::ledger::Counts;
 use super::workload::{Fleet, PlannedMessage, Workload};
 use crate::support::node::Node;
-use crate::support::wait::until;
-use crate::tiers::fixture::Tiers;
+use crate::support::wait::wait_until;
+use crate::two_tier::fixture::TwoTierCluster;
 
 /// The replicant that serves the publishers.
 const INGRESS: usize = 0;
@@ -24,7 +25,7 @@ pub(super) const PRIMARY: usize = 2;
 
 /// Enough client IDs to spread messages over the shards of the message log.
 const PUBLISHERS: usize = 16;
-const SPARE_FILES: usize = 500;
+const SPARE_FILE_DESCRIPTORS: usize = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,26 +36,29 @@ pub(super) struct Scenario {
     devices: JoinSet<()>,
     /// Publishers and probes, which finish on their own.
     jobs: JoinSet<()>,
-    probes: usize,
+    probe_count: usize,
     /// Expected values of [`Self::stability_counters`], if they must not change.
     baseline: Option<BTreeMap<String, u64>>,
-    started: Instant,
+    started_at: Instant,
     // Dropped in this order: clients, nodes, data directories.
     runtime: Runtime,
-    tiers: Tiers,
-    _home: TempDir,
+    cluster: TwoTierCluster,
+    _base_dir: TempDir,
 }
 
 impl Scenario {
     /// Starts three cores and three replicants with default settings.
     pub(super) fn start(fleet: Fleet) -> Self {
-        raise_file_limit(fleet.sessions + SPARE_FILES);
-        let home = tempfile::tempdir().unwrap();
-        let mut tiers = Tiers::start(home.path(), 3, 0);
+        raise_file_limit(fleet.sessions + SPARE_FILE_DESCRIPTORS);
+        let base_dir = tempfile::tempdir().unwrap();
+        let mut cluster = TwoTierCluster::start(base_dir.path(), 3, 0);
         for name in ["ingress", "standby", "primary"] {
-            let mut replicant = tiers.new_replicant(home.path(), name);
-            replicant.node.sets.retain(|set| !set.starts_with("mqtt."));
-            tiers.add(replicant);
+            let mut replicant = cluster.new_replicant(base_dir.path(), name);
+            replicant
+                .node
+                .settings
+                .retain(|setting| !setting.starts_with("mqtt."));
+            cluster.add(replicant);
         }
         // A single worker leaves the other CPUs to the cluster.
         let runtime = Builder::new_multi_thread()
@@ -63,15 +67,15 @@ impl Scenario {
             .build()
             .unwrap();
         Self {
-            workload: Arc::new(Workload::new(fleet, tiers.address(PRIMARY))),
+            workload: Arc::new(Workload::new(fleet, cluster.address(PRIMARY))),
             devices: JoinSet::new(),
             jobs: JoinSet::new(),
-            probes: 0,
+            probe_count: 0,
             baseline: None,
-            started: Instant::now(),
+            started_at: Instant::now(),
             runtime,
-            tiers,
-            _home: home,
+            cluster,
+            _base_dir: base_dir,
         }
     }
 
@@ -84,15 +88,16 @@ impl Scenario {
     pub(super) fn subscribe(&mut self) {
         self.spawn_devices(false, Duration::ZERO);
         let sessions = self.workload.fleet.sessions;
-        self.wait("subscribe", |this| sessions - this.connected());
+        self.wait("subscribe", |scenario| sessions - scenario.connected());
     }
 
     /// Closes all connections without a DISCONNECT and waits until the replicants have noticed.
     pub(super) fn disconnect(&mut self) {
         self.runtime.block_on(self.devices.shutdown());
         self.workload.state().connected = 0;
-        self.wait("disconnect", |this| {
-            this.replicants()
+        self.wait("disconnect", |scenario| {
+            scenario
+                .replicants()
                 .map(|node| node.metric("quorate_clients") as usize)
                 .sum()
         });
@@ -100,7 +105,7 @@ impl Scenario {
 
     /// Starts reconnecting the disconnected devices, evenly spaced over `spread`.
     pub(super) fn resume(&mut self, replicant: usize, spread: Duration) {
-        self.workload.redirect(self.tiers.address(replicant));
+        self.workload.redirect(self.cluster.address(replicant));
         self.spawn_devices(true, spread);
     }
 
@@ -123,7 +128,7 @@ impl Scenario {
             // MQTT orders messages per publisher, so each topic has only one.
             plans[topic % PUBLISHERS].push_back(PlannedMessage { id, topic, due });
         }
-        let address = self.tiers.address(INGRESS);
+        let address = self.cluster.address(INGRESS);
         for (index, plan) in plans.into_iter().enumerate() {
             let client_id = format!("publisher-{index}");
             let task = Arc::clone(&self.workload).run_publisher(address, client_id, plan);
@@ -133,36 +138,37 @@ impl Scenario {
 
     /// Checks that new clients can connect, publish and receive on every live replicant.
     pub(super) fn probe(&mut self) {
-        let replicants = self.tiers.replicants.len();
+        let replicants = self.cluster.replicants.len();
         for index in 0..replicants {
-            self.probes += 1;
-            let name = format!("probe-{}", self.probes);
-            let from = self.tiers.address(index);
-            let to = self.tiers.address((index + 1) % replicants);
+            self.probe_count += 1;
+            let name = format!("probe-{}", self.probe_count);
+            let from = self.cluster.address(index);
+            let to = self.cluster.address((index + 1) % replicants);
             let task = Arc::clone(&self.workload).run_probe(name, from, to);
             self.jobs.spawn_on(task, self.runtime.handle());
         }
-        self.wait("probe", |this| this.jobs.len());
+        self.wait("probe", |scenario| scenario.jobs.len());
     }
 
     /// Kills the primary and returns its name. Its devices reconnect to the standby.
     pub(super) fn kill_primary(&mut self) -> String {
-        let mut primary = self.tiers.replicants.remove(PRIMARY);
-        self.workload.redirect(self.tiers.address(STANDBY));
+        let mut primary = self.cluster.replicants.remove(PRIMARY);
+        self.workload.redirect(self.cluster.address(STANDBY));
         self.kill(&mut primary.node);
         primary.node.name.clone()
     }
 
-    pub(super) fn kill_core_followed_by(&mut self, replicant: usize) {
-        let node = &self.tiers.replicants[replicant].node;
-        let index = until("the replicant follows a core", || {
-            let followed = self.tiers.cores.nodes.iter().position(|core| {
+    /// Kills the core from which the given replicant replicates the cluster state.
+    pub(super) fn kill_upstream_core_of(&mut self, replicant: usize) {
+        let node = &self.cluster.replicants[replicant].node;
+        let index = wait_until("the replicant has an upstream core", || {
+            let upstream = self.cluster.cores.nodes.iter().position(|core| {
                 let name = &core.name;
                 node.metric(&format!("quorate_replicant_upstream{{core=\"{name}\"}}")) == 1
             });
-            followed.ok_or_else(|| "it follows none".to_owned())
+            upstream.ok_or_else(|| "no upstream core".to_owned())
         });
-        let mut core = self.tiers.cores.remove(index);
+        let mut core = self.cluster.cores.remove(index);
         self.kill(&mut core);
     }
 
@@ -177,18 +183,22 @@ impl Scenario {
 
     /// Waits until `count` devices are connected, and returns the time of the latest CONNACK.
     pub(super) fn wait_connected(&mut self, count: usize) -> Instant {
-        self.wait("reconnect", |this| count.saturating_sub(this.connected()));
+        self.wait("reconnect", |scenario| {
+            count.saturating_sub(scenario.connected())
+        });
         self.workload.state().last_connect
     }
 
     pub(super) fn wait_acked(&mut self, count: usize) {
-        self.wait("publish", |this| count.saturating_sub(this.counts().acked));
+        self.wait("publish", |scenario| {
+            count.saturating_sub(scenario.counts().acked)
+        });
     }
 
     /// Waits until every message has been acknowledged and delivered.
     pub(super) fn wait_delivered(&mut self) {
-        self.wait("deliver", |this| {
-            let counts = this.counts();
+        self.wait("deliver", |scenario| {
+            let counts = scenario.counts();
             (counts.planned - counts.acked) + (counts.planned - counts.delivered)
         });
     }
@@ -196,8 +206,8 @@ impl Scenario {
     /// Waits for a new membership event about a killed node. Needs [`Self::require_stability`].
     pub(super) fn wait_marked_down(&mut self, name: &str) {
         let before = self.baseline.as_ref().unwrap()[&membership_key(name)];
-        self.wait("lease expiry", |this| {
-            usize::from(this.membership_events(name) == before)
+        self.wait("lease expiry", |scenario| {
+            usize::from(scenario.membership_events(name) == before)
         });
     }
 
@@ -213,21 +223,21 @@ impl Scenario {
                     result.expect("a client failed");
                 }
             }
-            let left = remaining(self);
-            if left == 0 {
+            let remaining_count = remaining(self);
+            if remaining_count == 0 {
                 break;
             }
-            if left < minimum {
-                minimum = left;
+            if remaining_count < minimum {
+                minimum = remaining_count;
                 last_progress = Instant::now();
             }
             assert!(
                 last_progress.elapsed() < STALL_TIMEOUT,
-                "{phase}: no progress for {STALL_TIMEOUT:?}, {left} remaining"
+                "{phase}: no progress for {STALL_TIMEOUT:?}, {remaining_count} remaining"
             );
             assert!(
-                self.started.elapsed() < SCENARIO_TIMEOUT,
-                "{phase}: scenario timed out after {SCENARIO_TIMEOUT:?}, {left} remaining"
+                self.started_at.elapsed() < SCENARIO_TIMEOUT,
+                "{phase}: scenario timed out after {SCENARIO_TIMEOUT:?}, {remaining_count} remaining"
             );
             if last_report.elapsed() >= REPORT_INTERVAL {
                 last_report = Instant::now();
@@ -241,8 +251,12 @@ impl Scenario {
     }
 
     fn check_cluster(&mut self, phase: &str) {
-        let replicants = self.tiers.replicants.iter_mut().map(|it| &mut it.node);
-        for node in self.tiers.cores.nodes.iter_mut().chain(replicants) {
+        let replicants = self
+            .cluster
+            .replicants
+            .iter_mut()
+            .map(|replicant| &mut replicant.node);
+        for node in self.cluster.cores.nodes.iter_mut().chain(replicants) {
             assert!(node.is_running(), "{phase}: {} exited", node.name);
         }
         if let Some(baseline) = &self.baseline {
@@ -254,7 +268,7 @@ impl Scenario {
 
     fn stability_counters(&self) -> BTreeMap<String, u64> {
         let mut counters = BTreeMap::new();
-        for node in &self.tiers.cores.nodes {
+        for node in &self.cluster.cores.nodes {
             let term = node.metric("quorate_raft_term");
             counters.insert(format!("Raft term of {}", node.name), term);
         }
@@ -269,24 +283,28 @@ impl Scenario {
 
     /// The history gains an event when a node is marked down or starts a new incarnation.
     fn membership_events(&self, name: &str) -> u64 {
-        let history = self.tiers.cores.nodes[0].history();
+        let history = self.cluster.cores.nodes[0].history();
         history
             .iter()
-            .filter(|event| event.what.contains(name))
+            .filter(|event| event.event.contains(name))
             .count() as u64
     }
 
     /// Prints the timings of a recovery. Call it after [`Self::wait_delivered`].
-    pub(super) fn report_recovery(&self, started: Instant, reconnected: Instant) {
-        let backlog = self.workload.state().ledger.backlog_deliveries(reconnected);
-        let drained = backlog.iter().copied().max().unwrap_or(reconnected);
+    pub(super) fn report_recovery(&self, started_at: Instant, reconnected_at: Instant) {
+        let backlog = self
+            .workload
+            .state()
+            .ledger
+            .backlog_deliveries(reconnected_at);
+        let drained_at = backlog.iter().copied().max().unwrap_or(reconnected_at);
         self.log(&format!(
             "result: {} sessions reconnected in {:.2?}; the remaining backlog of {} messages \
              was delivered {:.2?} after the last reconnect",
             self.workload.fleet.sessions,
-            reconnected - started,
+            reconnected_at - started_at,
             backlog.len(),
-            drained - reconnected,
+            drained_at - reconnected_at,
         ));
     }
 
@@ -297,7 +315,7 @@ impl Scenario {
             delivered,
             duplicates,
         } = self.counts();
-        let nodes = self.tiers.cores.nodes.iter().chain(self.replicants());
+        let nodes = self.cluster.cores.nodes.iter().chain(self.replicants());
         let cpu: Vec<String> = nodes.map(format_cpu_time).collect();
         self.log(&format!(
             "{phase}: connected={} acked={acked}/{planned} delivered={delivered} \
@@ -312,7 +330,7 @@ impl Scenario {
     }
 
     fn log(&self, line: &str) {
-        println!("{:6.1}s {line}", self.started.elapsed().as_secs_f64());
+        println!("{:6.1}s {line}", self.started_at.elapsed().as_secs_f64());
     }
 
     fn connected(&self) -> usize {
@@ -324,7 +342,10 @@ impl Scenario {
     }
 
     fn replicants(&self) -> impl Iterator<Item = &Node> {
-        self.tiers.replicants.iter().map(|it| &it.node)
+        self.cluster
+            .replicants
+            .iter()
+            .map(|replicant| &replicant.node)
     }
 }
 

@@ -1,4 +1,5 @@
-//! The clients of a scenario: subscribing devices, publishers and probes.
+//! The MQTT clients of a fleet test: subscribing devices with persistent sessions, publishers, and
+//! probes that check whether new clients are still served.
 //!
 //! Retry loops are bounded by the timeouts of the scenario that owns the tasks.
 
@@ -16,12 +17,12 @@ use quorate_mqtt::reason::ReasonCode;
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::connection::{Connection, unexpected};
+use super::connection::{Connection, unexpected_packet_error};
 use super::ledger::Ledger;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
-/// Below the broker's default Receive Maximum.
+/// Maximum unacknowledged messages per publisher; below the broker's default Receive Maximum.
 const PUBLISH_WINDOW: usize = 1_000;
 const PAYLOAD_BYTES: usize = 64;
 /// Keeps a SUBSCRIBE with 16 KiB filters below the default Maximum Packet Size.
@@ -47,11 +48,11 @@ pub(super) enum FilterKind {
 }
 
 impl Fleet {
-    pub(super) fn topics(self) -> usize {
+    pub(super) fn topic_count(self) -> usize {
         self.sessions * self.filters_per_session
     }
 
-    fn topics_of(self, device: usize) -> Range<usize> {
+    fn device_topics(self, device: usize) -> Range<usize> {
         device * self.filters_per_session..(device + 1) * self.filters_per_session
     }
 
@@ -104,7 +105,7 @@ impl Workload {
                 connected: 0,
                 last_connect: Instant::now(),
                 errors: BTreeMap::new(),
-                ledger: Ledger::new(fleet.topics()),
+                ledger: Ledger::new(fleet.topic_count()),
             }),
             subscribe_permits: Semaphore::new(CONCURRENT_SUBSCRIBES),
         }
@@ -148,7 +149,7 @@ impl Workload {
                 }
                 Err(error) => {
                     self.record_error(&error);
-                    sleep(RETRY_PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -177,13 +178,14 @@ impl Workload {
     ) -> io::Result<Connection> {
         let id = format!("device-{device}");
         if resume {
-            let (connection, session_present) = Connection::persistent(address, &id).await?;
+            let (connection, session_present) =
+                Connection::connect_persistent(address, &id).await?;
             assert!(session_present, "{id} lost its session");
             return Ok(connection);
         }
         let _permit = self.subscribe_permits.acquire().await.unwrap();
-        let (mut connection, _) = Connection::persistent(address, &id).await?;
-        let topics = self.fleet.topics_of(device);
+        let (mut connection, _) = Connection::connect_persistent(address, &id).await?;
+        let topics = self.fleet.device_topics(device);
         let filters: Vec<String> = topics.map(|topic| self.fleet.filter(topic)).collect();
         for chunk in filters.chunks(FILTERS_PER_PACKET) {
             connection.subscribe(chunk).await?;
@@ -192,11 +194,11 @@ impl Workload {
     }
 
     async fn consume(&self, mut connection: Connection, device: usize) -> io::Result<Infallible> {
-        let topics = self.fleet.topics_of(device);
+        let topics = self.fleet.device_topics(device);
         loop {
             let publish = match connection.receive().await? {
                 Packet::Publish(publish) => publish,
-                other => return Err(unexpected(&other)),
+                other => return Err(unexpected_packet_error(&other)),
             };
             let id = usize::from_le_bytes(*publish.payload.first_chunk().unwrap());
             let packet_id = publish.packet_id.expect("delivery must use QoS 1");
@@ -231,18 +233,18 @@ impl Workload {
             tokio::select! {
                 _ = ticks.tick() => {}
                 packet = connection.receive() => {
-                    let acked = match packet {
+                    let acked_packet_id = match packet {
                         Ok(Packet::PubAck(ack)) if !ack.reason.is_error() => ack.packet_id,
                         other => panic!("{client_id} expected a PUBACK, got {other:?}"),
                     };
-                    let id = inflight.remove(&acked).expect("unknown packet ID");
+                    let id = inflight.remove(&acked_packet_id).expect("unknown packet ID");
                     self.state().ledger.record_ack(id);
                     continue;
                 }
             }
             let now = Instant::now();
-            let due = plan.partition_point(|message| message.due <= now);
-            let count = due.min(PUBLISH_WINDOW - inflight.len());
+            let due_count = plan.partition_point(|message| message.due <= now);
+            let count = due_count.min(PUBLISH_WINDOW - inflight.len());
             for message in plan.drain(..count) {
                 payload[..size_of::<usize>()].copy_from_slice(&message.id.to_le_bytes());
                 let topic = self.fleet.topic_name(message.topic);
@@ -275,11 +277,11 @@ impl Workload {
 
     async fn connect_with_retry(&self, address: SocketAddr, id: &str) -> Connection {
         loop {
-            match Connection::clean(address, id).await {
+            match Connection::connect_clean(address, id).await {
                 Ok(connection) => return connection,
                 Err(error) => self.record_error(&error),
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -1,67 +1,70 @@
-//! Several nodes that are one cluster.
+//! A test cluster of core nodes (Raft members), each running in its own process.
 
 use std::path::Path;
 
 use quorate_admin::api::{ClusterStatus, NodeState, NodeStatus};
 
 use super::node::Node;
-use super::wait::until;
+use super::wait::wait_until;
 use super::writer::Targets;
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
-    /// Whom the writer may ask.
+    /// Admin clients for `nodes`, shared with the background writer if the test runs one.
     pub(crate) targets: Targets,
 }
 
 impl Cluster {
-    /// One forms it, the others join by hand.
-    pub(crate) fn form(home: &Path, size: usize) -> Self {
+    /// Starts `size` cores. The first forms the cluster and the others join it with a token.
+    pub(crate) fn form(base_dir: &Path, size: usize) -> Self {
         let mut cluster = Self {
-            nodes: vec![Node::alone(home, "core1")],
+            nodes: vec![Node::start_standalone(base_dir, "core1")],
             targets: Targets::default(),
         };
-        cluster.aim();
+        cluster.update_targets();
         for number in 2..=size {
-            cluster.add(Node::alone(home, &format!("core{number}")));
+            cluster.add(Node::start_standalone(base_dir, &format!("core{number}")));
         }
         cluster
     }
 
-    /// Makes a running node join through the first one.
+    /// Joins a running node to the cluster through the first node, and waits until the cluster is
+    /// healthy.
     #[track_caller]
     pub(crate) fn add(&mut self, node: Node) {
-        let token = self.nodes[0].core_token();
-        let ended = node.join(&self.nodes[0].core_address(), &token);
-        assert_eq!((ended.code, ended.stderr.as_str()), (0, ""), "{ended:?}");
+        let token = self.nodes[0].create_core_token();
+        let output = node.join(&self.nodes[0].core_address(), &token);
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
         self.nodes.push(node);
-        self.aim();
-        self.wait_whole();
+        self.update_targets();
+        self.wait_healthy();
     }
 
-    /// Takes a node that has left, or is to be gone, out of this list.
-    pub(crate) fn remove(&mut self, at: usize) -> Node {
-        let node = self.nodes.remove(at);
-        self.aim();
+    /// Removes a node from `nodes` and `targets`. Does not stop it or change the cluster's
+    /// membership.
+    pub(crate) fn remove(&mut self, index: usize) -> Node {
+        let node = self.nodes.remove(index);
+        self.update_targets();
         node
     }
 
-    fn aim(&self) {
-        let clients = self.nodes.iter().map(Node::client);
+    fn update_targets(&self) {
+        let clients = self.nodes.iter().map(Node::admin_client);
         self.targets.set(clients.collect());
     }
 
-    /// Waits until all cores are up, vote, and agree on who leads.
+    /// Waits until all cores are up, are voters and agree on the leader. Returns the first node's
+    /// status.
     #[track_caller]
-    pub(crate) fn wait_whole(&mut self) -> ClusterStatus {
+    pub(crate) fn wait_healthy(&mut self) -> ClusterStatus {
         for node in &mut self.nodes {
-            node.wait_settled();
+            node.wait_until_member();
         }
-        until("the cluster is whole", || {
+        wait_until("the cluster is healthy", || {
             let first = self.nodes[0].status()?;
             for node in &self.nodes {
                 let status = node.status()?;
-                if !is_whole(&status, self.nodes.len()) || status.leader != first.leader {
+                if !is_healthy(&status, self.nodes.len()) || status.leader != first.leader {
                     return Err(format!("{} sees {status:?}", node.name));
                 }
             }
@@ -69,32 +72,33 @@ impl Cluster {
         })
     }
 
-    /// Where in the list of nodes the leader is.
+    /// Waits until the cluster is healthy and returns the leader's index in `nodes`.
     #[track_caller]
-    pub(crate) fn leader(&mut self) -> usize {
-        let status = self.wait_whole();
-        self.position(status.leader.as_deref().unwrap_or_default())
+    pub(crate) fn leader_index(&mut self) -> usize {
+        let status = self.wait_healthy();
+        self.index_of(status.leader.as_deref().unwrap_or_default())
     }
 
+    /// Waits until the cluster is healthy and returns a follower's index in `nodes`.
     #[track_caller]
-    pub(crate) fn follower(&mut self) -> usize {
-        let leader = self.leader();
+    pub(crate) fn follower_index(&mut self) -> usize {
+        let leader = self.leader_index();
         (leader + 1) % self.nodes.len()
     }
 
-    /// All but one.
-    pub(crate) fn others(&self, but: usize) -> Vec<&Node> {
+    /// All nodes except the one at index `excluded`.
+    pub(crate) fn others(&self, excluded: usize) -> Vec<&Node> {
         let nodes = self.nodes.iter().enumerate();
         nodes
-            .filter(|(at, _)| *at != but)
+            .filter(|(index, _)| *index != excluded)
             .map(|(_, node)| node)
             .collect()
     }
 
     #[track_caller]
-    fn position(&self, name: &str) -> usize {
-        let found = self.nodes.iter().position(|node| node.name == name);
-        found.unwrap_or_else(|| panic!("no node is called {name:?}"))
+    fn index_of(&self, name: &str) -> usize {
+        let index = self.nodes.iter().position(|node| node.name == name);
+        index.unwrap_or_else(|| panic!("no node is named {name:?}"))
     }
 }
 
@@ -102,13 +106,14 @@ fn is_core(node: &NodeStatus) -> bool {
     node.roles.iter().any(|role| role == "core")
 }
 
-fn is_whole(status: &ClusterStatus, size: usize) -> bool {
-    let takes_part =
+/// Whether `status` is current and shows exactly `size` cores, all of them live voters.
+fn is_healthy(status: &ClusterStatus, size: usize) -> bool {
+    let is_active_voter =
         |node: &NodeStatus| matches!(node.state, NodeState::Leader | NodeState::Follower);
     let quorum = status.quorum;
     let mut cores = status.nodes.iter().filter(|node| is_core(node));
     !status.stale
         && cores.clone().count() == size
-        && cores.all(takes_part)
+        && cores.all(is_active_voter)
         && (quorum.alive, quorum.voters) == (size as u32, size as u32)
 }

@@ -24,7 +24,7 @@ pub(crate) fn exclusive_cpu_if_full() -> Option<CpuGuard> {
 }
 
 /// Raises the soft limit to the hard limit: all tests share one descriptor table.
-pub(crate) fn raise_open_files() {
+pub(crate) fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let raised = Rlimit {
         current: maximum,

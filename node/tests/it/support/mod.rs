@@ -1,31 +1,38 @@
-//! Real processes: nodes, clusters of them, and what is asked of them.
+//! Support code for tests that run real `quorate` processes.
+//!
+//! - `node`, `cluster`: start, stop and query one node or a cluster of cores.
+//! - `writer`: a background write load that checks that acknowledged writes survive faults.
+//! - `raw_quic`, `stub_replicant`: in-process QUIC clients and servers that are not cluster
+//!   members.
+//! - `assertions`, `wait`: checking failed commands and polling for conditions.
+//! - `load`, `ports`: CPU, file descriptors and ports, which concurrent tests share.
 
+pub(crate) mod assertions;
 pub(crate) mod cluster;
 pub(crate) mod load;
 pub(crate) mod node;
 pub(crate) mod ports;
-pub(crate) mod refused;
-pub(crate) mod replicant;
-pub(crate) mod stranger;
+pub(crate) mod raw_quic;
+pub(crate) mod stub_replicant;
 pub(crate) mod wait;
 pub(crate) mod writer;
 
 use std::time::Duration;
 
-/// Sends a signal to a process that nobody has waited for yet.
+/// Sends a signal to a process. The process must not have been reaped yet.
 pub(crate) fn signal(pid: u32, signal: rustix::process::Signal) {
     let pid = rustix::process::Pid::from_raw(pid.try_into().unwrap()).unwrap();
     rustix::process::kill_process(pid, signal).unwrap();
 }
 
-/// Runs one conversation with a node to its end, or to the limit.
-pub(crate) fn ask<T>(
-    limit: Duration,
-    conversation: impl Future<Output = T>,
+/// Runs `future` on a new runtime until it completes or `timeout` elapses.
+pub(crate) fn block_on_timeout<T>(
+    timeout: Duration,
+    future: impl Future<Output = T>,
 ) -> Result<T, tokio::time::error::Elapsed> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap()
-        .block_on(async { tokio::time::timeout(limit, conversation).await })
+        .block_on(async { tokio::time::timeout(timeout, future).await })
 }

@@ -1,4 +1,5 @@
-//! One node: `quorate node start` in a process of its own.
+//! A node under test: runs `quorate node start` as a child process, and controls and inspects it
+//! through signals, the admin API, its log file and `/proc`.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
@@ -11,77 +12,83 @@ use quorate_admin::api::{ClusterStatus, CreateTokenRequest, HistoryEvent, Phase,
 use quorate_admin::{AdminClient, ClientError};
 use rustix::process::Signal;
 
-use super::load::raise_open_files;
+use super::load::raise_open_file_limit;
 use super::ports::free_port;
-use super::wait::{PATIENCE, until};
-use super::{ask, signal};
-use crate::common::{Ended, end, quorate};
+use super::wait::{WAIT_TIMEOUT, wait_until};
+use super::{block_on_timeout, signal};
+use crate::common::{CommandOutput, quorate, run_to_exit};
 
-/// For a node that answers from memory, or not at all.
-const READ_LIMIT: Duration = Duration::from_secs(30);
+/// Timeout for read-only admin API requests.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const HOUR_S: u64 = 3_600;
 
 /// Setting that selects `Timing::FAST`.
 pub(crate) const FAST_TIMING: &str = "cluster.timing=fast";
 
+/// The configuration of a node and, while it runs, its process. Dropping it kills the process, and
+/// prints the end of the log if the test is panicking.
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) dir: PathBuf,
     pub(crate) transport_port: u16,
     pub(crate) admin_port: u16,
-    /// Further `--set`.
-    pub(crate) sets: Vec<String>,
-    /// Where the next process is to die, as a crash would have it.
+    /// Additional `key=value` settings, each passed with `--set`.
+    pub(crate) settings: Vec<String>,
+    /// Name of the `FaultPoint` at which the process crashes. Takes effect at the next start.
     pub(crate) crash_at: Option<&'static str>,
     pub(crate) environment: Vec<(&'static str, String)>,
-    pub(crate) config: Option<PathBuf>,
-    /// Of the kernel's network; none for that of this process.
+    pub(crate) config_file: Option<PathBuf>,
+    /// Linux network namespace to run in. `None` uses that of the test process.
     pub(crate) namespace: Option<String>,
-    pub(crate) log: PathBuf,
+    /// File that receives the stderr of every start of this node.
+    pub(crate) log_path: PathBuf,
     child: Option<Child>,
 }
 
 impl Node {
-    /// With ports and a data directory of its own; not started.
-    pub(crate) fn new(home: &Path, short_name: &str) -> Self {
-        raise_open_files();
+    /// Configures a core with free ports and a data directory under `base_dir`, without starting
+    /// it.
+    pub(crate) fn new(base_dir: &Path, short_name: &str) -> Self {
+        raise_open_file_limit();
         Self {
             name: format!("{short_name}@127.0.0.1"),
-            dir: home.join(short_name),
+            dir: base_dir.join(short_name),
             transport_port: free_port(),
             admin_port: free_port(),
-            sets: vec!["node.roles=core".to_owned()],
+            settings: vec!["node.roles=core".to_owned()],
             crash_at: None,
             environment: Vec::new(),
-            config: None,
+            config_file: None,
             namespace: None,
-            log: home.join(format!("{short_name}.log")),
+            log_path: base_dir.join(format!("{short_name}.log")),
             child: None,
         }
     }
 
-    /// Started, and the leader of a cluster of its own.
-    pub(crate) fn alone(home: &Path, short_name: &str) -> Self {
-        let mut node = Self::new(home, short_name);
+    /// Starts a core and waits until it has formed a single-node cluster.
+    pub(crate) fn start_standalone(base_dir: &Path, short_name: &str) -> Self {
+        let mut node = Self::new(base_dir, short_name);
         node.start();
-        node.wait_settled();
+        node.wait_until_member();
         node
     }
 
     fn command(&self) -> Command {
         let mut command = quorate(&["node", "start", "--dir"]);
         if let Some(namespace) = &self.namespace {
-            // It becomes the node, under the same process id.
-            let node = command;
+            // `ip netns exec` replaces itself with the node, so the child's PID is the node's.
+            let node_command = command;
             command = Command::new("ip");
             command.args(["netns", "exec", namespace]);
-            command.arg(node.get_program()).args(node.get_args());
+            command
+                .arg(node_command.get_program())
+                .args(node_command.get_args());
         }
         command.arg(&self.dir);
-        if let Some(config) = &self.config {
+        if let Some(config) = &self.config_file {
             command.arg("--config").arg(config);
         }
-        let own = [
+        let base_settings = [
             format!("node.name={}", self.name),
             format!("transport.bind=127.0.0.1:{}", self.transport_port),
             format!("admin.bind=127.0.0.1:{}", self.admin_port),
@@ -91,68 +98,73 @@ impl Node {
         }
         let environment = self.environment.iter();
         command.envs(environment.map(|(name, value)| (name, value)));
-        for set in own.iter().chain(&self.sets) {
-            command.arg("--set").arg(set);
+        for setting in base_settings.iter().chain(&self.settings) {
+            command.arg("--set").arg(setting);
         }
         command
     }
 
     pub(crate) fn start(&mut self) {
-        assert!(self.child.is_none(), "{} runs already", self.name);
-        let log = OpenOptions::new().create(true).append(true).open(&self.log);
+        assert!(self.child.is_none(), "{} is already running", self.name);
+        let log_file = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&self.log_path);
         let mut command = self.command();
-        // Whatever becomes of this test, the node does not outlive it.
+        // The pipe closes when the test process exits, so the node cannot outlive it.
         command.arg("--until-stdin-closes").stdin(Stdio::piped());
-        command.stdout(Stdio::null()).stderr(log.unwrap());
+        command.stdout(Stdio::null()).stderr(log_file.unwrap());
         self.child = Some(command.spawn().unwrap());
     }
 
-    /// For a start that is refused. One that is not ends when its input does.
-    pub(crate) fn start_in_vain(&self) -> Ended {
+    /// Runs a start that is expected to fail. A node that does start exits at once, because its
+    /// stdin is closed.
+    pub(crate) fn start_expecting_failure(&self) -> CommandOutput {
         let mut command = self.command();
         command.arg("--until-stdin-closes");
-        end(command, "")
+        run_to_exit(command, "")
     }
 
     fn pid(&self) -> u32 {
-        self.child.as_ref().expect("it runs").id()
+        self.child.as_ref().expect("the node is not running").id()
     }
 
-    /// With SIGKILL.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub(crate) fn kill(&mut self) {
-        let mut child = self.child.take().expect("it runs");
+        let mut child = self.child.take().expect("the node is not running");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// With SIGSTOP.
+    /// Suspends the process with SIGSTOP.
     pub(crate) fn pause(&self) {
         signal(self.pid(), Signal::STOP);
     }
 
-    /// With SIGCONT.
-    pub(crate) fn go_on(&self) {
+    /// Resumes the process with SIGCONT.
+    pub(crate) fn resume(&self) {
         signal(self.pid(), Signal::CONT);
     }
 
-    /// With SIGTERM.
-    pub(crate) fn ask_to_end(&self) {
+    /// Starts a graceful shutdown without waiting for it.
+    pub(crate) fn send_sigterm(&self) {
         signal(self.pid(), Signal::TERM);
     }
 
+    /// Sends SIGTERM and waits for the process to exit.
     pub(crate) fn terminate(&mut self) -> ExitStatus {
-        self.ask_to_end();
-        let mut child = self.child.take().expect("it runs");
-        until(&format!("{} ends at SIGTERM", self.name), || {
-            child.try_wait().unwrap().ok_or("it runs".to_owned())
+        self.send_sigterm();
+        let mut child = self.child.take().expect("the node is not running");
+        wait_until(&format!("{} exits after SIGTERM", self.name), || {
+            child.try_wait().unwrap().ok_or("still running".to_owned())
         })
     }
 
-    /// Waits until it has died by itself.
-    pub(crate) fn wait_dead(&mut self) {
-        let mut child = self.child.take().expect("it was started");
-        until(&format!("{} dies", self.name), || {
-            child.try_wait().unwrap().ok_or("it runs".to_owned())
+    /// Waits for the process to exit, without sending it a signal.
+    pub(crate) fn wait_for_exit(&mut self) {
+        let mut child = self.child.take().expect("the node was not started");
+        wait_until(&format!("{} exits", self.name), || {
+            child.try_wait().unwrap().ok_or("still running".to_owned())
         });
     }
 
@@ -161,120 +173,131 @@ impl Node {
         child.is_some_and(|child| child.try_wait().unwrap().is_none())
     }
 
-    /// As `node join --core` takes it.
+    /// The node's address as `NAME@HOST:PORT`, the format of `node join --core`.
     pub(crate) fn core_address(&self) -> String {
         format!("{}:{}", self.name, self.transport_port)
     }
 
-    pub(crate) fn client(&self) -> AdminClient {
+    pub(crate) fn admin_client(&self) -> AdminClient {
         AdminClient::unix(self.dir.join("admin.sock"))
     }
 
     pub(crate) fn status(&self) -> Result<ClusterStatus, String> {
-        let client = self.client();
-        let answer = ask(READ_LIMIT, client.status());
-        told(&self.name, answer)
+        let client = self.admin_client();
+        let response = block_on_timeout(READ_TIMEOUT, client.status());
+        flatten_response(&self.name, response)
     }
 
-    /// Whom it takes for the leader. From its memory, at once; its status asks
-    /// the other nodes, also those that are dead.
-    pub(crate) fn leader_in_memory(&self) -> Option<String> {
-        let answer = self.get("/readyz?verbose")?;
-        let mut lines = answer.lines();
+    /// The leader that this node currently knows of. Uses `/readyz`, which responds from local
+    /// state; `status` queries the other nodes and so waits for those that are down.
+    pub(crate) fn known_leader(&self) -> Option<String> {
+        let response = self.http_get("/readyz?verbose")?;
+        let mut lines = response.lines();
         let leader = lines.find_map(|line| line.strip_prefix("[+] leader: "))?;
         Some(leader.to_owned())
     }
 
-    /// What the admin port answers, head and body.
-    pub(crate) fn get(&self, path: &str) -> Option<String> {
+    /// Sends a GET request to the admin port and returns the raw response, including its headers.
+    pub(crate) fn http_get(&self, path: &str) -> Option<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.admin_port)).ok()?;
-        stream.set_read_timeout(Some(READ_LIMIT)).ok()?;
+        stream.set_read_timeout(Some(READ_TIMEOUT)).ok()?;
         let request =
             format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        Some(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        Some(response)
     }
 
-    /// The value of a metric that has no labels.
+    /// The value of a metric. `name` must include the labels, if there are any.
     pub(crate) fn metric(&self, name: &str) -> u64 {
-        let answer = self.get("/metrics").expect("the node answers");
-        let mut lines = answer.lines();
+        let response = self.http_get("/metrics").expect("the node did not respond");
+        let mut lines = response.lines();
         let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        let value = value.unwrap_or_else(|| panic!("no {name} in {answer}"));
+        let value = value.unwrap_or_else(|| panic!("no {name} in {response}"));
         value.trim().parse().unwrap()
     }
 
     pub(crate) fn history(&self) -> Vec<HistoryEvent> {
-        let client = self.client();
-        told(&self.name, ask(PATIENCE, client.history(1_000))).unwrap()
+        let client = self.admin_client();
+        flatten_response(
+            &self.name,
+            block_on_timeout(WAIT_TIMEOUT, client.history(1_000)),
+        )
+        .unwrap()
     }
 
     pub(crate) fn token_ids(&self) -> Result<Vec<String>, String> {
-        let client = self.client();
-        let listed = told(&self.name, ask(READ_LIMIT, client.list_tokens()))?;
-        Ok(listed.into_iter().map(|token| token.id).collect())
+        let client = self.admin_client();
+        let tokens = flatten_response(
+            &self.name,
+            block_on_timeout(READ_TIMEOUT, client.list_tokens()),
+        )?;
+        Ok(tokens.into_iter().map(|token| token.id).collect())
     }
 
-    /// The secret of a new token.
-    pub(crate) fn token(&self, role: TokenRole, ttl_s: u64) -> String {
-        let client = self.client();
-        let created = ask(
-            PATIENCE,
+    /// Creates a join token and returns its secret.
+    pub(crate) fn create_token(&self, role: TokenRole, ttl_s: u64) -> String {
+        let client = self.admin_client();
+        let created = block_on_timeout(
+            WAIT_TIMEOUT,
             client.create_token(CreateTokenRequest { role, ttl_s }),
         );
-        let created = told(&self.name, created).unwrap();
+        let created = flatten_response(&self.name, created).unwrap();
         created.token.expose().to_owned()
     }
 
-    pub(crate) fn core_token(&self) -> String {
-        self.token(TokenRole::Core, HOUR_S)
+    pub(crate) fn create_core_token(&self) -> String {
+        self.create_token(TokenRole::Core, HOUR_S)
     }
 
-    /// What the binary says when it is asked about this node.
-    pub(crate) fn run(&self, arguments: &[&str]) -> Ended {
+    /// Runs a `quorate` CLI command against this node.
+    pub(crate) fn run_cli(&self, arguments: &[&str]) -> CommandOutput {
         let mut command = quorate(arguments);
         command.arg("--dir").arg(&self.dir);
-        end(command, "")
+        run_to_exit(command, "")
     }
 
-    pub(crate) fn join(&self, core: &str, token: &str) -> Ended {
-        self.run(&["node", "join", "--core", core, "--token", token])
+    pub(crate) fn join(&self, core: &str, token: &str) -> CommandOutput {
+        self.run_cli(&["node", "join", "--core", core, "--token", token])
     }
 
-    /// Waits until it is a member of a cluster that has a leader.
+    /// Waits until the node is a member of a cluster that has a leader and a quorum. Panics if the
+    /// process exits.
     #[track_caller]
-    pub(crate) fn wait_settled(&mut self) -> ClusterStatus {
-        until(&format!("{} is settled", self.name), || {
-            assert!(
-                self.is_running(),
-                "{} has ended:\n{}",
-                self.name,
-                self.log()
-            );
-            let status = self.status()?;
-            let is_settled = status.this_node.phase == Phase::Member
-                && status.leader.is_some()
-                && !status.stale
-                && status.nodes.iter().any(|node| node.name == self.name);
-            is_settled
-                .then(|| status.clone())
-                .ok_or(format!("{status:?}"))
-        })
+    pub(crate) fn wait_until_member(&mut self) -> ClusterStatus {
+        wait_until(
+            &format!("{} is a member of a cluster with a leader", self.name),
+            || {
+                assert!(
+                    self.is_running(),
+                    "{} exited:\n{}",
+                    self.name,
+                    self.log_tail()
+                );
+                let status = self.status()?;
+                let is_member = status.this_node.phase == Phase::Member
+                    && status.leader.is_some()
+                    && !status.stale
+                    && status.nodes.iter().any(|node| node.name == self.name);
+                is_member
+                    .then(|| status.clone())
+                    .ok_or(format!("{status:?}"))
+            },
+        )
     }
 
-    /// The memory that the process has now.
+    /// Current resident set size of the process.
     pub(crate) fn rss_kb(&self) -> u64 {
         self.memory_kb("VmRSS:")
     }
 
-    /// The most that it has had since `forget_peak`.
+    /// Peak resident set size since the start or the last `reset_peak_rss`.
     pub(crate) fn peak_rss_kb(&self) -> u64 {
         self.memory_kb("VmHWM:")
     }
 
-    pub(crate) fn forget_peak(&self) {
+    pub(crate) fn reset_peak_rss(&self) {
         fs::write(format!("/proc/{}/clear_refs", self.pid()), "5").unwrap();
     }
 
@@ -295,24 +318,24 @@ impl Node {
         Duration::from_millis(ticks * 10)
     }
 
-    /// Files and sockets that the process has open.
+    /// Number of open file descriptors, including sockets.
     pub(crate) fn open_files(&self) -> usize {
         let files = fs::read_dir(format!("/proc/{}/fd", self.pid()));
         files.unwrap().count()
     }
 
-    /// What it has written to its log, from its first start on.
-    pub(crate) fn whole_log(&self) -> String {
-        // A test may have put a device there that never ends.
-        let mut text = Vec::new();
-        let log = fs::File::open(&self.log).map(|log| log.take(1 << 24));
-        let _ = log.and_then(|mut log| log.read_to_end(&mut text));
-        String::from_utf8_lossy(&text).into_owned()
+    /// Everything that the node has logged, across restarts, up to 16 MiB.
+    pub(crate) fn full_log(&self) -> String {
+        // Limit the read: `log_path` may be an endless device such as `/dev/full`.
+        let mut bytes = Vec::new();
+        let log_file = fs::File::open(&self.log_path).map(|log_file| log_file.take(1 << 24));
+        let _ = log_file.and_then(|mut log_file| log_file.read_to_end(&mut bytes));
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// The end of it.
-    pub(crate) fn log(&self) -> String {
-        let text = self.whole_log();
+    /// The last 60 lines of the log.
+    pub(crate) fn log_tail(&self) -> String {
+        let text = self.full_log();
         let lines: Vec<_> = text.lines().collect();
         lines[lines.len().saturating_sub(60)..].join("\n")
     }
@@ -321,20 +344,24 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("--- the log of {}:\n{}", self.name, self.log());
+            println!("--- log of {}:\n{}", self.name, self.log_tail());
         }
         if let Some(child) = &mut self.child {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-fn told<T, E>(name: &str, answer: Result<Result<T, ClientError>, E>) -> Result<T, String> {
-    match answer {
-        Ok(Ok(answer)) => Ok(answer),
+/// Turns a timeout (the outer error) or an API error into a message that names the node.
+fn flatten_response<T, E>(
+    name: &str,
+    response: Result<Result<T, ClientError>, E>,
+) -> Result<T, String> {
+    match response {
+        Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(format!("{name}: {error}")),
-        Err(_) => Err(format!("{name} does not answer")),
+        Err(_) => Err(format!("{name}: request timed out")),
     }
 }

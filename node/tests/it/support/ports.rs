@@ -1,3 +1,3 @@
-//! Ports for nodes under test.
+//! Allocates free local ports for the nodes under test.
 
 pub(crate) use quorate_faults::ports::free_port;

@@ -1,24 +1,24 @@
-//! Waiting for something to become true.
+//! Polling helpers: wait until a condition becomes true, or check that it stays true.
 
 use std::time::{Duration, Instant};
 
-/// For what hangs, not for what is slow.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Default timeout. It is meant to detect hangs, so it is long enough for a slow machine.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-const PERIOD: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Asks until there is an answer. `Err` says what is still missing, for the
-/// message of a wait that was in vain.
+/// Calls `poll` until it returns `Ok`. After `WAIT_TIMEOUT`, panics with `description` and the last
+/// error, which should explain why the condition is not met.
 #[track_caller]
-pub(crate) fn until<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let end = Instant::now() + PATIENCE;
+pub(crate) fn wait_until<T>(description: &str, mut poll: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        match ask() {
-            Ok(answer) => return answer,
-            Err(missing) if Instant::now() > end => {
-                panic!("{what}: not within {PATIENCE:?}: {missing}")
+        match poll() {
+            Ok(value) => return value,
+            Err(reason) if Instant::now() > deadline => {
+                panic!("timed out after {WAIT_TIMEOUT:?} waiting until {description}: {reason}")
             }
-            Err(_) => std::thread::sleep(PERIOD),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
@@ -26,13 +26,13 @@ pub(crate) fn until<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -
 /// Repeats the assertions in `check` for `period`, to show that something does not happen.
 /// A slow machine can weaken this check, but cannot make it fail.
 pub(crate) fn holds_for(period: Duration, mut check: impl FnMut()) {
-    let end = Instant::now() + period;
+    let deadline = Instant::now() + period;
     loop {
-        let is_last = Instant::now() >= end;
+        let is_last = Instant::now() >= deadline;
         check();
         if is_last {
             return;
         }
-        std::thread::sleep(5 * PERIOD);
+        std::thread::sleep(5 * POLL_INTERVAL);
     }
 }

@@ -1,7 +1,8 @@
-//! Writes that go on while things fail, and what was acknowledged of them.
+//! A background write load for fault tests, and a ledger of the writes that the cluster
+//! acknowledged.
 //!
-//! A write is a new token: it is committed like anything else, and can be
-//! listed. What failed may or may not have been written; nothing is said of it.
+//! A write creates or revokes a join token: tokens are committed through Raft and can be listed
+//! afterwards. A failed write may or may not have been applied, so it is not checked.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,18 +13,19 @@ use std::time::{Duration, Instant};
 use quorate_admin::AdminClient;
 use quorate_admin::api::{CreateTokenRequest, TokenRole};
 
-use super::ask;
+use super::block_on_timeout;
 use super::node::Node;
-use super::wait::{PATIENCE, until};
+use super::wait::{WAIT_TIMEOUT, wait_until};
 
-/// A stopped process takes a request and never answers it.
-const WRITE_LIMIT: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(150);
-/// A cluster has at most 1000 tokens.
-const MOST_TOKENS: usize = 700;
+/// Needed because a paused process accepts a request but never responds.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+const WRITE_INTERVAL: Duration = Duration::from_millis(150);
+/// At this many live tokens the writer revokes one instead, to stay below the cluster's limit of
+/// 1000.
+const MAX_LIVE_TOKENS: usize = 700;
 const DAY_S: u64 = 24 * 3_600;
 
-/// The nodes to write to.
+/// The nodes to write to, in round-robin order. Clones share the same list.
 #[derive(Clone, Default)]
 pub(crate) struct Targets(Arc<Mutex<Vec<AdminClient>>>);
 
@@ -32,122 +34,126 @@ impl Targets {
         *self.0.lock().unwrap() = clients;
     }
 
-    fn pick(&self, turn: usize) -> AdminClient {
+    fn pick(&self, attempt: usize) -> AdminClient {
         let clients = self.0.lock().unwrap();
-        clients[turn % clients.len()].clone()
+        clients[attempt % clients.len()].clone()
     }
 }
 
-/// What was acknowledged.
+/// Performs writes and records those that were acknowledged. Clones share the same record.
 #[derive(Clone, Default)]
-pub(crate) struct Ledger(Arc<Mutex<Acknowledged>>);
+pub(crate) struct Ledger(Arc<Mutex<AckedWrites>>);
 
 #[derive(Default)]
-struct Acknowledged {
-    /// There, unless it was asked to go.
+struct AckedWrites {
+    /// IDs of tokens that must exist: their creation was acknowledged and no revocation was
+    /// attempted.
     created: BTreeSet<String>,
-    /// Not there.
+    /// IDs of tokens that must not exist: their revocation was acknowledged.
     revoked: BTreeSet<String>,
-    writes: usize,
+    write_count: usize,
 }
 
 impl Ledger {
-    fn create(&self, client: &AdminClient) -> bool {
+    /// Tries to create a token and returns whether the write was acknowledged.
+    fn create_token(&self, client: &AdminClient) -> bool {
         let request = CreateTokenRequest {
             role: TokenRole::Replicant,
             ttl_s: DAY_S,
         };
-        let Ok(Ok(token)) = ask(WRITE_LIMIT, client.create_token(request)) else {
+        let Ok(Ok(token)) = block_on_timeout(WRITE_TIMEOUT, client.create_token(request)) else {
             return false;
         };
-        let mut acknowledged = self.0.lock().unwrap();
-        acknowledged.writes += 1;
-        assert!(acknowledged.created.insert(token.id), "an id came twice");
+        let mut acked = self.0.lock().unwrap();
+        acked.write_count += 1;
+        assert!(acked.created.insert(token.id), "duplicate token ID");
         true
     }
 
-    fn revoke(&self, client: &AdminClient) {
-        // From here on it may be there or not.
+    fn revoke_token(&self, client: &AdminClient) {
+        // Stop tracking the token first: if the request fails, it may or may not be revoked.
         let id = self.0.lock().unwrap().created.pop_first();
-        let id = id.expect("something was created");
-        if let Ok(Ok(())) = ask(WRITE_LIMIT, client.revoke_token(&id)) {
-            let mut acknowledged = self.0.lock().unwrap();
-            acknowledged.writes += 1;
-            acknowledged.revoked.insert(id);
+        let id = id.expect("no token to revoke");
+        if let Ok(Ok(())) = block_on_timeout(WRITE_TIMEOUT, client.revoke_token(&id)) {
+            let mut acked = self.0.lock().unwrap();
+            acked.write_count += 1;
+            acked.revoked.insert(id);
         }
     }
 
-    fn len(&self) -> usize {
+    fn live_token_count(&self) -> usize {
         self.0.lock().unwrap().created.len()
     }
 
-    pub(crate) fn writes(&self) -> usize {
-        self.0.lock().unwrap().writes
+    pub(crate) fn write_count(&self) -> usize {
+        self.0.lock().unwrap().write_count
     }
 
-    /// What was acknowledged before this call must be there, on that node.
+    /// Asserts that `node` eventually reflects every write that was acknowledged before this call.
     #[track_caller]
-    pub(crate) fn check(&self, node: &Node) {
+    pub(crate) fn verify(&self, node: &Node) {
         let (created, revoked) = {
-            let acknowledged = self.0.lock().unwrap();
-            (acknowledged.created.clone(), acknowledged.revoked.clone())
+            let acked = self.0.lock().unwrap();
+            (acked.created.clone(), acked.revoked.clone())
         };
-        until(
-            &format!("{} has all that was acknowledged", node.name),
+        wait_until(
+            &format!("{} has all acknowledged writes", node.name),
             || {
                 let listed: BTreeSet<String> = node.token_ids()?.into_iter().collect();
-                // The writer may have asked for some to go in the meantime.
-                let asked_to_go = |id: &&String| !self.0.lock().unwrap().created.contains(*id);
+                // The writer may have started revoking some tokens since the copy above.
+                let is_being_revoked = |id: &&String| !self.0.lock().unwrap().created.contains(*id);
                 let lost: Vec<_> = created
                     .difference(&listed)
-                    .filter(|id| !asked_to_go(id))
+                    .filter(|id| !is_being_revoked(id))
                     .collect();
-                let back: Vec<_> = revoked.intersection(&listed).collect();
-                if lost.is_empty() && back.is_empty() {
+                let resurrected: Vec<_> = revoked.intersection(&listed).collect();
+                if lost.is_empty() && resurrected.is_empty() {
                     return Ok(());
                 }
-                Err(format!("lost {lost:?}, back again {back:?}"))
+                Err(format!(
+                    "lost tokens: {lost:?}, resurrected tokens: {resurrected:?}"
+                ))
             },
         );
     }
 }
 
-/// Writes from a thread of its own until it is dropped or stopped.
+/// Writes from a background thread until it is stopped or dropped.
 pub(crate) struct Writer {
     pub(crate) ledger: Ledger,
-    is_done: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Writer {
     pub(crate) fn start(targets: Targets) -> Self {
         let ledger = Ledger::default();
-        let is_done = Arc::new(AtomicBool::new(false));
+        let should_stop = Arc::new(AtomicBool::new(false));
         let thread = std::thread::spawn({
-            let (ledger, is_done) = (ledger.clone(), Arc::clone(&is_done));
+            let (ledger, should_stop) = (ledger.clone(), Arc::clone(&should_stop));
             move || {
-                let mut turn = 0;
-                while !is_done.load(Ordering::Relaxed) {
-                    let client = targets.pick(turn);
-                    turn += 1;
-                    if ledger.len() < MOST_TOKENS {
-                        ledger.create(&client);
+                let mut attempt = 0;
+                while !should_stop.load(Ordering::Relaxed) {
+                    let client = targets.pick(attempt);
+                    attempt += 1;
+                    if ledger.live_token_count() < MAX_LIVE_TOKENS {
+                        ledger.create_token(&client);
                     } else {
-                        ledger.revoke(&client);
+                        ledger.revoke_token(&client);
                     }
-                    std::thread::sleep(PAUSE);
+                    std::thread::sleep(WRITE_INTERVAL);
                 }
             }
         });
         Self {
             ledger,
-            is_done,
+            should_stop,
             thread: Some(thread),
         }
     }
 
     pub(crate) fn stop(mut self) -> Ledger {
-        self.is_done.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         self.thread.take().unwrap().join().unwrap();
         self.ledger.clone()
     }
@@ -155,61 +161,73 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.is_done.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // What it panicked with is on the screen already.
+            // If the thread panicked, its message has already been printed.
             let _ = thread.join();
         }
     }
 }
 
-/// How long after the loss of a leader there was a new one, and a write.
+/// How long a cluster took to recover from the loss of its leader.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Takeover {
-    /// One of the others is known to lead.
-    pub(crate) leader: Duration,
-    /// One of the others has acknowledged a write that was asked of it after
-    /// the loss.
-    pub(crate) write: Duration,
+pub(crate) struct FailoverTimes {
+    /// Time until a surviving node reported a new leader.
+    pub(crate) new_leader: Duration,
+    /// Time until a surviving node acknowledged a write that was sent after the loss.
+    pub(crate) first_write: Duration,
 }
 
-/// Watches `others` from the loss of the node called `lost` on.
-pub(crate) fn watch_takeover(
-    since: Instant,
-    lost: &str,
-    others: &[&Node],
+/// Measures how long `survivors` take to recover after losing `old_leader` at `lost_at`.
+pub(crate) fn measure_failover(
+    lost_at: Instant,
+    old_leader: &str,
+    survivors: &[&Node],
     ledger: &Ledger,
-) -> Takeover {
-    let is_new = |node: &Node| {
-        let leader = node.leader_in_memory()?;
-        (leader != lost).then_some(())
+) -> FailoverTimes {
+    let sees_new_leader = |node: &Node| {
+        let leader = node.known_leader()?;
+        (leader != old_leader).then_some(())
     };
     std::thread::scope(|scope| {
-        let leader = scope.spawn(|| first(since, others, |node| is_new(node).is_some()));
-        let write = first(since, others, |node| ledger.create(&node.client()));
-        Takeover {
-            leader: leader.join().unwrap(),
-            write,
+        let new_leader = scope
+            .spawn(|| time_until_any(lost_at, survivors, |node| sees_new_leader(node).is_some()));
+        let first_write = time_until_any(lost_at, survivors, |node| {
+            ledger.create_token(&node.admin_client())
+        });
+        FailoverTimes {
+            new_leader: new_leader.join().unwrap(),
+            first_write,
         }
     })
 }
 
-/// When this is first true of one of them; each is asked by a thread of its own.
-fn first(since: Instant, nodes: &[&Node], is_true: impl Fn(&Node) -> bool + Sync) -> Duration {
-    let found: OnceLock<Duration> = OnceLock::new();
+/// Returns the time from `start` until `condition` first holds for any of `nodes`. Each node is
+/// polled by its own thread.
+fn time_until_any(
+    start: Instant,
+    nodes: &[&Node],
+    condition: impl Fn(&Node) -> bool + Sync,
+) -> Duration {
+    let elapsed: OnceLock<Duration> = OnceLock::new();
     std::thread::scope(|scope| {
         for node in nodes {
             scope.spawn(|| {
-                while found.get().is_none() {
-                    if is_true(node) {
-                        // The other thread may have been faster.
-                        let _ = found.set(since.elapsed());
+                while elapsed.get().is_none() {
+                    if condition(node) {
+                        // Another thread may have set it first.
+                        let _ = elapsed.set(start.elapsed());
                     }
-                    assert!(since.elapsed() < PATIENCE, "nobody takes over");
+                    assert!(
+                        start.elapsed() < WAIT_TIMEOUT,
+                        "timed out waiting for failover"
+                    );
                     std::thread::sleep(Duration::from_millis(10));
                 }
             });
         }
     });
-    found.into_inner().expect("each thread waits for it")
+    elapsed
+        .into_inner()
+        .expect("the threads exit only after it is set")
 }

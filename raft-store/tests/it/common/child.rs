@@ -1,5 +1,6 @@
-//! A process that writes to a store and says on its standard output what was
-//! acknowledged, until something ends it.
+//! The child process of the crash tests. It writes to a store until it is killed, fails or reaches
+//! its entry limit, and reports each acknowledged write on standard output. Environment variables
+//! configure it.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -9,55 +10,57 @@ use openraft::{LogId, RaftLogReader as _, RaftSnapshotBuilder as _, StorageError
 use quorate_model::mutant::{ActiveMutant, Mutant};
 use quorate_raft_store::{Engine as _, SledEngine, StoreConfig, StoreError, Tree, Write};
 
-use super::{Opened, Random, entry, open_configured, open_disk};
+use super::{Random, TestStore, entry, open_disk_engine, open_store_with_config};
 
-/// Where the child finds its directory.
-pub const DIRECTORY: &str = "QUORATE_TEST_DIRECTORY";
-/// After how many entries it ends by itself.
-pub const ENTRIES: &str = "QUORATE_TEST_ENTRIES";
-/// Set: takes no snapshots, so that the log only grows.
-pub const KEEP_ALL: &str = "QUORATE_TEST_KEEP_ALL";
-/// Set: writes values so large that sled keeps them in files of their own.
-pub const LARGE_VALUES: &str = "QUORATE_TEST_LARGE_VALUES";
-/// Set: acknowledges before the sync.
-pub const ACKNOWLEDGE_EARLY: &str = "QUORATE_TEST_ACKNOWLEDGE_EARLY";
+/// The directory of the store.
+pub const DIRECTORY_ENV: &str = "QUORATE_TEST_DIRECTORY";
+/// The number of entries after which the child exits. Unlimited if unset.
+pub const ENTRIES_ENV: &str = "QUORATE_TEST_ENTRIES";
+/// If set, the child takes no snapshots, so the log only grows.
+pub const KEEP_ALL_ENV: &str = "QUORATE_TEST_KEEP_ALL";
+/// If set, the child writes values so large that sled stores them in blob files.
+pub const LARGE_VALUES_ENV: &str = "QUORATE_TEST_LARGE_VALUES";
+/// If set, the store has a deliberate bug: it acknowledges writes before syncing them.
+pub const ACKNOWLEDGE_EARLY_ENV: &str = "QUORATE_TEST_ACKNOWLEDGE_EARLY";
 
 const ENTRIES_PER_SNAPSHOT: u64 = 150;
-const ENTRIES_KEPT: u64 = 60;
+const ENTRIES_KEPT_AFTER_PURGE: u64 = 60;
 
 /// Entry point of the child process. Does nothing in a normal test run.
 #[test]
-fn writes_as_a_child() {
-    let Some(directory) = std::env::var_os(DIRECTORY) else {
+fn child_main() {
+    let Some(directory) = std::env::var_os(DIRECTORY_ENV) else {
         return;
     };
-    let limit = std::env::var(ENTRIES)
+    let max_entries = std::env::var(ENTRIES_ENV)
         .ok()
-        .and_then(|limit| limit.parse().ok());
+        .and_then(|max_entries| max_entries.parse().ok());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
     let directory = Path::new(&directory);
-    if std::env::var_os(LARGE_VALUES).is_some() {
-        say(&format!("failed {}", write_large_values(directory)));
+    if std::env::var_os(LARGE_VALUES_ENV).is_some() {
+        report(&format!("failed {}", write_large_values(directory)));
         std::process::exit(0);
     }
-    match runtime.block_on(write(directory, limit.unwrap_or(u64::MAX))) {
-        Ok(()) => say("done"),
-        Err(error) => say(&format!("failed {error}")),
+    match runtime.block_on(run_workload(directory, max_entries.unwrap_or(u64::MAX))) {
+        Ok(()) => report("done"),
+        Err(error) => report(&format!("failed {error}")),
     }
-    // Not by returning: the database is as it is, like after a kill.
+    // Exit immediately, without a clean shutdown of the database, as if killed.
     std::process::exit(0);
 }
 
-fn say(line: &str) {
+/// Sends one line to the parent process.
+fn report(line: &str) {
     let mut output = std::io::stdout().lock();
     // The test harness may have left an unfinished line.
     writeln!(output, "\n{line}").unwrap();
     output.flush().unwrap();
 }
 
-/// Straight to the engine: the store itself never writes such values.
+/// Writes large values until an error occurs. Uses the engine directly, because the store would
+/// split them into small parts.
 fn write_large_values(directory: &Path) -> StoreError {
     let engine = match SledEngine::open(directory) {
         Ok(engine) => engine,
@@ -67,12 +70,12 @@ fn write_large_values(directory: &Path) -> StoreError {
         let tree = Tree::Snapshot;
         let key = log_key(index);
         let value = large_value(index);
-        let written = engine.write(vec![Write::Put { tree, key, value }]);
-        if let Err(error) = written.and_then(|()| engine.sync()) {
+        let result = engine.write(vec![Write::Put { tree, key, value }]);
+        if let Err(error) = result.and_then(|()| engine.sync()) {
             return error;
         }
         assert!(engine.blob_count().unwrap() > 0);
-        say(&format!("appended {index}"));
+        report(&format!("appended {index}"));
     }
     StoreError::Stopped
 }
@@ -85,103 +88,106 @@ pub fn large_value(index: u64) -> Vec<u8> {
     vec![index as u8; 3 << 20]
 }
 
-async fn write(directory: &Path, limit: u64) -> Result<(), String> {
-    let opened = open_disk(directory).and_then(|engine| open_configured(engine, config()));
-    let mut opened = opened.map_err(|error| error.to_string())?;
-    say("opened");
-    let written = write_entries(&mut opened, limit).await;
-    // The store's own first error says more than what openraft makes of it.
-    let health = opened.log.health();
-    written.map_err(|error| {
+async fn run_workload(directory: &Path, max_entries: u64) -> Result<(), String> {
+    let store =
+        open_disk_engine(directory).and_then(|engine| open_store_with_config(engine, config()));
+    let mut store = store.map_err(|error| error.to_string())?;
+    report("opened");
+    let result = write_entries(&mut store, max_entries).await;
+    // Prefer the store's own first error, which is more specific than openraft's.
+    let health = store.log.health();
+    result.map_err(|error| {
         health
             .error()
-            .map_or(error.to_string(), |first| first.to_string())
+            .map_or(error.to_string(), |store_error| store_error.to_string())
     })
 }
 
 fn config() -> StoreConfig {
-    let early = std::env::var_os(ACKNOWLEDGE_EARLY);
+    let acknowledge_early = std::env::var_os(ACKNOWLEDGE_EARLY_ENV);
     StoreConfig {
-        planted: early.map_or(ActiveMutant::NOTHING, |_| {
+        mutant: acknowledge_early.map_or(ActiveMutant::NONE, |_| {
             ActiveMutant::new(Mutant::AckBeforeSync)
         }),
         ..StoreConfig::default()
     }
 }
 
-async fn write_entries(opened: &mut Opened, limit: u64) -> Result<(), StorageError<u64>> {
-    let vote = opened.log.read_vote().await?.unwrap_or_default();
+async fn write_entries(store: &mut TestStore, max_entries: u64) -> Result<(), StorageError<u64>> {
+    let vote = store.log.read_vote().await?.unwrap_or_default();
     let term = vote.leader_id.term + 1;
-    opened.log.save_vote(&Vote::new_committed(term, 1)).await?;
-    say(&format!("vote {term}"));
-    reapply(opened).await?;
+    store.log.save_vote(&Vote::new_committed(term, 1)).await?;
+    report(&format!("vote {term}"));
+    reapply(store).await?;
 
-    let state = opened.log.get_log_state().await?;
-    let mut next = state.last_log_id.map_or(0, |last| last.index + 1);
-    let mut random = Random(next * 7919 + term);
-    let end = next.saturating_add(limit);
-    let keeps_all = std::env::var_os(KEEP_ALL).is_some();
-    let mut snapshot_at = next + random.below(ENTRIES_PER_SNAPSHOT);
-    while next < end {
+    let state = store.log.get_log_state().await?;
+    let mut next_index = state.last_log_id.map_or(0, |last| last.index + 1);
+    let mut random = Random(next_index * 7919 + term);
+    let end = next_index.saturating_add(max_entries);
+    let skip_snapshots = std::env::var_os(KEEP_ALL_ENV).is_some();
+    let mut next_snapshot_index = next_index + random.below(ENTRIES_PER_SNAPSHOT);
+    while next_index < end {
         let count = 1 + random.below(6);
-        let entries: Vec<_> = (next..next + count)
+        let entries: Vec<_> = (next_index..next_index + count)
             .map(|index| entry(term, index))
             .collect();
         let last = entries.last().unwrap().log_id;
-        opened.log.blocking_append(entries.clone()).await?;
-        say(&format!("appended {}", last.index));
-        opened.log.save_committed(Some(last)).await?;
-        opened.states.apply(entries).await?;
-        next += count;
+        store.log.blocking_append(entries.clone()).await?;
+        report(&format!("appended {}", last.index));
+        store.log.save_committed(Some(last)).await?;
+        store.state_machine.apply(entries).await?;
+        next_index += count;
         if random.below(25) == 0 {
-            append_and_truncate(opened, term, next).await?;
+            append_and_truncate(store, term, next_index).await?;
         }
-        if next >= snapshot_at && !keeps_all {
-            snapshot_at = next + ENTRIES_PER_SNAPSHOT;
-            snapshot_and_purge(opened, last).await?;
+        if next_index >= next_snapshot_index && !skip_snapshots {
+            next_snapshot_index = next_index + ENTRIES_PER_SNAPSHOT;
+            snapshot_and_purge(store, last).await?;
         }
     }
     Ok(())
 }
 
-/// What openraft does at a start.
-async fn reapply(opened: &mut Opened) -> Result<(), StorageError<u64>> {
-    let (applied, _) = opened.states.applied_state().await?;
-    let committed = opened.log.read_committed().await?;
+/// Re-applies the committed entries after the snapshot, as openraft does at startup.
+async fn reapply(store: &mut TestStore) -> Result<(), StorageError<u64>> {
+    let (applied, _) = store.state_machine.applied_state().await?;
+    let committed = store.log.read_committed().await?;
     let from = applied.map_or(0, |applied| applied.index + 1);
     let to = committed.map_or(0, |committed| committed.index + 1);
-    for entry in opened.log.try_get_log_entries(from..to).await? {
-        opened.states.apply([entry]).await?;
+    for entry in store.log.try_get_log_entries(from..to).await? {
+        store.state_machine.apply([entry]).await?;
     }
-    // The rest was acknowledged by this one node, which is the whole group.
-    let entries = opened.log.try_get_log_entries(from.max(to)..).await?;
-    opened.states.apply(entries).await?;
+    // This node is the whole Raft group, so the remaining entries count as committed too.
+    let entries = store.log.try_get_log_entries(from.max(to)..).await?;
+    store.state_machine.apply(entries).await?;
     Ok(())
 }
 
 async fn append_and_truncate(
-    opened: &mut Opened,
+    store: &mut TestStore,
     term: u64,
-    next: u64,
+    next_index: u64,
 ) -> Result<(), StorageError<u64>> {
-    let doomed: Vec<_> = (next..next + 5).map(|index| entry(term, index)).collect();
-    let first = doomed[0].log_id;
-    opened.log.blocking_append(doomed).await?;
-    opened.log.truncate(first).await
+    let uncommitted: Vec<_> = (next_index..next_index + 5)
+        .map(|index| entry(term, index))
+        .collect();
+    let first = uncommitted[0].log_id;
+    store.log.blocking_append(uncommitted).await?;
+    store.log.truncate(first).await
 }
 
 async fn snapshot_and_purge(
-    opened: &mut Opened,
+    store: &mut TestStore,
     last: LogId<u64>,
 ) -> Result<(), StorageError<u64>> {
-    opened.machine.write().unwrap().ballast = 1_000_000;
-    let mut builder = opened.states.get_snapshot_builder().await;
+    store.machine.write().unwrap().snapshot_padding_bytes = 1_000_000;
+    let mut builder = store.state_machine.get_snapshot_builder().await;
     builder.build_snapshot().await?;
-    say(&format!("snapshot {}", last.index));
-    if let Some(index) = last.index.checked_sub(ENTRIES_KEPT) {
-        let entries = opened.log.try_get_log_entries(index..=index).await?;
+    report(&format!("snapshot {}", last.index));
+    if let Some(index) = last.index.checked_sub(ENTRIES_KEPT_AFTER_PURGE) {
+        let entries = store.log.try_get_log_entries(index..=index).await?;
         if let Some(entry) = entries.first() {
-            opened.log.purge(entry.log_id).await?;
+            store.log.purge(entry.log_id).await?;
         }
     }
     Ok(())

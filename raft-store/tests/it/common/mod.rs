@@ -1,5 +1,8 @@
-//! What the tests of the store share: a machine whose state proves what was
-//! applied, and entries whose content follows from their index.
+//! Shared fixtures for the Raft store tests: a state machine that hashes everything it applies, and
+//! log entries whose content is determined by their index.
+//!
+//! For crash tests, `child` is a process that writes to a store, `process` controls it, `shim`
+//! injects disk faults into it, and `verify` checks the store afterwards.
 #![allow(dead_code, unreachable_pub)]
 
 pub mod child;
@@ -33,106 +36,112 @@ openraft::declare_raft_types!(
 );
 
 pub type TestLog = LogStore<TestTypes>;
-pub type TestStates = StateMachineStore<TestTypes>;
+pub type TestStateMachine = StateMachineStore<TestTypes>;
 
-/// Hashes every payload into a chain: equal chains, equal histories.
+/// A state machine that folds every entry into a hash chain, so equal hashes imply equal histories.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ChainMachine {
+pub struct HashChainMachine {
+    /// One past the index of the last applied entry.
     pub applied: u64,
-    pub chain: u64,
-    /// Makes snapshots as large as a test wants them.
-    pub ballast: usize,
-    /// Snapshots are of the state after an entry whose number is a multiple of this.
-    pub stride: Option<u64>,
-    pub landmark: Option<Box<ChainMachine>>,
+    pub chain_hash: u64,
+    /// Approximate amount of filler added to each snapshot, to control its size.
+    pub snapshot_padding_bytes: usize,
+    /// If set, snapshots capture the state after the last entry whose index is a multiple of this.
+    pub snapshot_interval: Option<u64>,
+    /// The state after the last such entry.
+    pub snapshot_point: Option<Box<HashChainMachine>>,
 }
 
 const CHUNK_BYTES: usize = 200_000;
 
-struct ChainImage(Vec<Vec<u8>>);
+/// The chunks of a snapshot, in reverse order.
+struct ChainEncoder(Vec<Vec<u8>>);
 
-impl SnapshotEncoder for ChainImage {
+impl SnapshotEncoder for ChainEncoder {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.pop()
     }
 }
 
-impl ChainMachine {
-    pub fn step(&mut self, index: u64, payload: &[u8]) {
-        let mut bytes = Vec::from(self.chain.to_le_bytes());
+impl HashChainMachine {
+    pub fn hash_entry(&mut self, index: u64, payload: &[u8]) {
+        let mut bytes = Vec::from(self.chain_hash.to_le_bytes());
         bytes.extend_from_slice(&index.to_le_bytes());
         bytes.extend_from_slice(payload);
-        self.chain = xxhash_rust::xxh3::xxh3_64(&bytes);
+        self.chain_hash = xxhash_rust::xxh3::xxh3_64(&bytes);
         self.applied = index + 1;
-        if self.is_landmark() {
-            self.landmark = Some(Box::new(Self {
-                landmark: None,
+        if self.is_snapshot_point() {
+            self.snapshot_point = Some(Box::new(Self {
+                snapshot_point: None,
                 ..self.clone()
             }));
         }
     }
 }
 
-impl Machine for ChainMachine {
+impl Machine for HashChainMachine {
     type Reply = u64;
     type State = Self;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<u64, MachineError> {
         if payload == b"poison" {
-            return Err(MachineError::new("the payload can't be read"));
+            return Err(MachineError::new("the payload cannot be decoded"));
         }
-        self.step(index, payload);
+        self.hash_entry(index, payload);
         Ok(index)
     }
 
     fn skip(&mut self, index: u64) -> u64 {
-        self.step(index, &[]);
+        self.hash_entry(index, &[]);
         index
     }
 
-    fn note_voters(&mut self, index: u64, _: &BTreeSet<u64>) -> u64 {
+    fn apply_voters(&mut self, index: u64, _: &BTreeSet<u64>) -> u64 {
         self.skip(index)
     }
 
-    fn is_landmark(&self) -> bool {
-        let stride = self.stride;
-        stride.is_some_and(|stride| (self.applied - 1).is_multiple_of(stride))
+    fn is_snapshot_point(&self) -> bool {
+        let snapshot_interval = self.snapshot_interval;
+        snapshot_interval
+            .is_some_and(|snapshot_interval| (self.applied - 1).is_multiple_of(snapshot_interval))
     }
 
     fn capture(&self) -> Capture {
-        if let Some(landmark) = &self.landmark {
-            let after = Some(landmark.applied - 1);
-            let image = Self {
-                stride: None,
-                ..*landmark.clone()
+        if let Some(snapshot_point) = &self.snapshot_point {
+            let last_index = Some(snapshot_point.applied - 1);
+            let captured = Self {
+                snapshot_interval: None,
+                ..*snapshot_point.clone()
             };
             return Capture {
-                after,
-                ..image.capture()
+                last_index,
+                ..captured.capture()
             };
         }
-        let mut head = Vec::from(self.applied.to_le_bytes());
-        head.extend_from_slice(&self.chain.to_le_bytes());
-        let mut chunks = vec![vec![7; CHUNK_BYTES]; self.ballast.div_ceil(CHUNK_BYTES)];
-        chunks.push(head);
+        let mut header = Vec::from(self.applied.to_le_bytes());
+        header.extend_from_slice(&self.chain_hash.to_le_bytes());
+        let mut chunks =
+            vec![vec![7; CHUNK_BYTES]; self.snapshot_padding_bytes.div_ceil(CHUNK_BYTES)];
+        chunks.push(header);
         Capture {
-            image: Box::new(ChainImage(chunks)),
-            after: None,
+            encoder: Box::new(ChainEncoder(chunks)),
+            last_index: None,
         }
     }
 
-    fn restore(&self, last: Option<u64>, chunks: &[Bytes]) -> Result<Self, MachineError> {
-        let head = chunks.first().filter(|head| head.len() == 16);
-        let head = head.ok_or_else(|| MachineError::new("the first chunk is not a chain"))?;
-        let applied = u64::from_le_bytes(head[..8].try_into().unwrap());
-        if applied != last.map_or(0, |last| last + 1) {
-            return Err(MachineError::new("the chain ends elsewhere"));
+    fn restore(&self, last_index: Option<u64>, chunks: &[Bytes]) -> Result<Self, MachineError> {
+        let header = chunks.first().filter(|header| header.len() == 16);
+        let header =
+            header.ok_or_else(|| MachineError::new("the first chunk is not a valid header"))?;
+        let applied = u64::from_le_bytes(header[..8].try_into().unwrap());
+        if applied != last_index.map_or(0, |last_index| last_index + 1) {
+            return Err(MachineError::new("the snapshot ends at a different index"));
         }
-        let chain = u64::from_le_bytes(head[8..].try_into().unwrap());
+        let chain_hash = u64::from_le_bytes(header[8..].try_into().unwrap());
         Ok(Self {
             applied,
-            chain,
-            landmark: None,
+            chain_hash,
+            snapshot_point: None,
             ..*self
         })
     }
@@ -142,32 +151,36 @@ impl Machine for ChainMachine {
     }
 }
 
-/// An opened store, its worker running on a thread.
-pub struct Opened {
+/// An open store whose I/O worker runs on a thread.
+pub struct TestStore {
     pub log: TestLog,
-    pub states: TestStates,
-    pub machine: Arc<RwLock<ChainMachine>>,
+    pub state_machine: TestStateMachine,
+    pub machine: Arc<RwLock<HashChainMachine>>,
     pub worker: std::thread::JoinHandle<()>,
 }
 
-pub fn open_engine(engine: Arc<dyn Engine>) -> Result<Opened, StoreError> {
-    open_configured(engine, StoreConfig::default())
+pub fn open_store(engine: Arc<dyn Engine>) -> Result<TestStore, StoreError> {
+    open_store_with_config(engine, StoreConfig::default())
 }
 
-pub fn open_configured(engine: Arc<dyn Engine>, config: StoreConfig) -> Result<Opened, StoreError> {
-    let machine = Arc::new(RwLock::new(ChainMachine::default()));
-    let (log, states, worker) = open::<TestTypes, _>(engine, Arc::clone(&machine), config)?;
+pub fn open_store_with_config(
+    engine: Arc<dyn Engine>,
+    config: StoreConfig,
+) -> Result<TestStore, StoreError> {
+    let machine = Arc::new(RwLock::new(HashChainMachine::default()));
+    let (log, state_machine, worker) = open::<TestTypes, _>(engine, Arc::clone(&machine), config)?;
     let worker = worker.run_on_thread().unwrap();
-    Ok(Opened {
+    Ok(TestStore {
         log,
-        states,
+        state_machine,
         machine,
         worker,
     })
 }
 
-/// Each engine that writes to a disk has directories of its own name.
-pub const DATABASES: [&str; 2] = ["sled", "segments"];
+/// Names of the on-disk engines. Tests use them as directory names, from which `open_disk_engine`
+/// selects the engine.
+pub const DISK_ENGINES: [&str; 2] = ["sled", "segments"];
 
 /// Opens a sled database once its previous instance has released the file lock.
 pub fn open_sled(path: &Path) -> Result<SledEngine, StoreError> {
@@ -175,33 +188,37 @@ pub fn open_sled(path: &Path) -> Result<SledEngine, StoreError> {
     SledEngine::open(path)
 }
 
-pub fn open_disk(path: &Path) -> Result<Arc<dyn Engine>, StoreError> {
+pub fn open_disk_engine(path: &Path) -> Result<Arc<dyn Engine>, StoreError> {
     match path.ends_with("segments") {
         true => Ok(Arc::new(SegmentEngine::open(path)?)),
         false => Ok(Arc::new(open_sled(path)?)),
     }
 }
 
-pub fn open_directory(path: &Path) -> Result<Opened, StoreError> {
-    open_engine(open_disk(path)?)
+pub fn open_store_at(path: &Path) -> Result<TestStore, StoreError> {
+    open_store(open_disk_engine(path)?)
 }
 
-impl Opened {
-    /// Ends the worker and waits for it, so that the engine can be reopened.
+impl TestStore {
+    /// Stops the worker and waits for it, so that the engine can be reopened.
     pub fn close(self) {
         let Self {
             log,
-            states,
+            state_machine,
             worker,
             ..
         } = self;
-        drop((log, states));
+        drop((log, state_machine));
         worker.join().unwrap();
     }
 }
 
-/// Votes for the term and appends entries of it, in this order, like openraft.
-pub async fn append(log: &mut TestLog, term: u64, range: Range<u64>) -> Vec<Entry<TestTypes>> {
+/// Saves a vote for `term` and then appends entries of that term, as openraft would.
+pub async fn vote_and_append(
+    log: &mut TestLog,
+    term: u64,
+    range: Range<u64>,
+) -> Vec<Entry<TestTypes>> {
     log.save_vote(&Vote::new_committed(term, 1)).await.unwrap();
     let entries: Vec<_> = range.map(|index| entry(term, index)).collect();
     log.blocking_append(entries.clone()).await.unwrap();
@@ -212,12 +229,12 @@ pub fn log_id(term: u64, index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(term, 0), index)
 }
 
-/// The entry at `index`: few large ones, many small ones.
+/// Returns the deterministic test entry at `index`. Most are small and a few are large.
 pub fn entry(term: u64, index: u64) -> Entry<TestTypes> {
-    entry_with(term, index, payload(index))
+    entry_with_payload(term, index, payload(index))
 }
 
-pub fn entry_with(term: u64, index: u64, payload: Vec<u8>) -> Entry<TestTypes> {
+pub fn entry_with_payload(term: u64, index: u64, payload: Vec<u8>) -> Entry<TestTypes> {
     Entry {
         log_id: log_id(term, index),
         payload: EntryPayload::Normal(Payload::from(payload)),
@@ -231,15 +248,16 @@ pub fn payload(index: u64) -> Vec<u8> {
         _ if index % 97 < 6 => 70_000,
         _ => 200 + index % 1000,
     };
-    let word = index.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
-    word.iter()
+    let pattern = index.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
+    pattern
+        .iter()
         .copied()
         .cycle()
         .take(usize::try_from(length).unwrap())
         .collect()
 }
 
-/// A small generator of test randomness (xorshift).
+/// A small seeded random number generator (xorshift).
 pub struct Random(pub u64);
 
 impl Random {

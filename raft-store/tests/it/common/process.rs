@@ -1,4 +1,5 @@
-//! The parent's side of a writing child process.
+//! Starts and controls the child process that writes to a store in the crash tests, and collects
+//! the writes that it reports as acknowledged.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -12,67 +13,72 @@ use quorate_faults::files::wait_until_unlocked;
 use super::child;
 use super::shim::Shim;
 
-/// For a child that hangs, not for one that is slow.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Generous, so that it catches only a hung child and not a slow one.
+const CHILD_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a child acknowledged.
+/// The writes that a child reported as acknowledged, and how it exited.
 #[derive(Clone, Debug, Default)]
 pub struct Acknowledged {
+    /// The term of the last saved vote.
     pub term: u64,
-    /// One past the last entry.
-    pub end: u64,
+    /// One past the index of the last appended entry.
+    pub log_end: u64,
+    /// The last index included in the newest snapshot.
     pub snapshot: Option<u64>,
     pub opened: bool,
+    /// Whether the child reached its entry limit without an error.
     pub done: bool,
     pub failure: Option<String>,
-    pub acknowledgements: u64,
+    pub append_count: u64,
 }
 
-pub struct Writer {
+/// A running child process that writes to a store.
+pub struct WriterProcess {
     child: Child,
+    /// The thread that parses the child's standard output.
     reader: JoinHandle<Acknowledged>,
-    first: mpsc::Receiver<()>,
+    first_ack: mpsc::Receiver<()>,
 }
 
-impl Writer {
-    /// One whose disk is in the hands of the shim.
-    pub fn under(shim: &Shim, database: &str, entries: Option<u64>) -> Self {
-        let environment = shim.environment(&shim.data());
+impl WriterProcess {
+    /// Starts a child whose disk I/O goes through the fault-injection shim.
+    pub fn start_with_shim(shim: &Shim, engine_name: &str, max_entries: Option<u64>) -> Self {
+        let environment = shim.environment(&shim.data_dir());
         let environment = environment
             .each_ref()
             .map(|(name, value)| (*name, value.as_str()));
-        Self::start(&shim.database(database), entries, &environment)
+        Self::start(&shim.database_dir(engine_name), max_entries, &environment)
     }
 
-    /// Starts this test binary again with only the test `writes_as_a_child`.
-    pub fn start(directory: &Path, entries: Option<u64>, environment: &[(&str, &str)]) -> Self {
+    /// Starts the child by re-running this test binary with only the `child_main` test.
+    pub fn start(directory: &Path, max_entries: Option<u64>, environment: &[(&str, &str)]) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
             .args([
                 "--exact",
-                "common::child::writes_as_a_child",
+                "common::child::child_main",
                 "--nocapture",
                 "--include-ignored",
             ])
-            .env(child::DIRECTORY, directory)
+            .env(child::DIRECTORY_ENV, directory)
             .envs(environment.iter().copied())
             .stdin(Stdio::null())
             .stderr(Stdio::null())
             .stdout(Stdio::piped());
-        if let Some(entries) = entries {
-            command.env(child::ENTRIES, entries.to_string());
+        if let Some(max_entries) = max_entries {
+            command.env(child::ENTRIES_ENV, max_entries.to_string());
         }
         wait_until_unlocked(&directory.join("db"));
         let mut child = command.spawn().unwrap();
         let output = child.stdout.take().unwrap();
-        let (sender, first) = mpsc::sync_channel(1);
+        let (sender, first_ack) = mpsc::sync_channel(1);
         let reader = std::thread::spawn(move || {
             let mut acknowledged = Acknowledged::default();
             for line in BufReader::new(output).lines() {
                 let Ok(line) = line else { break };
-                acknowledged.read(&line);
+                acknowledged.record_line(&line);
                 if line.starts_with("appended ") {
-                    // Only the first one is waited for.
+                    // The channel may be full: only the first acknowledgement is awaited.
                     let _ = sender.try_send(());
                 }
             }
@@ -81,34 +87,34 @@ impl Writer {
         Self {
             child,
             reader,
-            first,
+            first_ack,
         }
     }
 
-    /// Waits for the first acknowledged entry. Without one there is nothing to
-    /// lose, and whatever is checked afterwards would pass.
-    pub fn after_first(self) -> Self {
-        if self.first.recv_timeout(PATIENCE).is_err() {
+    /// Waits for the first acknowledged entry. Without one there is nothing to lose, and later
+    /// checks would pass vacuously.
+    pub fn wait_for_first_ack(self) -> Self {
+        if self.first_ack.recv_timeout(CHILD_TIMEOUT).is_err() {
             panic!("nothing was acknowledged: {:?}", self.kill());
         }
         self
     }
 
-    /// Ends the child with SIGKILL.
+    /// Kills the child with SIGKILL.
     pub fn kill(mut self) -> Acknowledged {
-        // It may have ended by itself.
+        // The child may already have exited.
         let _ = self.child.kill();
         self.child.wait().unwrap();
         self.reader.join().unwrap()
     }
 
-    /// Waits for the child to end by itself; kills it when that takes too long.
+    /// Waits for the child to exit. Kills it and panics after `CHILD_TIMEOUT`.
     pub fn wait(mut self) -> Acknowledged {
-        let end = std::time::Instant::now() + PATIENCE;
+        let deadline = std::time::Instant::now() + CHILD_TIMEOUT;
         while self.child.try_wait().unwrap().is_none() {
-            if std::time::Instant::now() > end {
+            if std::time::Instant::now() > deadline {
                 let acknowledged = self.kill();
-                panic!("the child did not end in {PATIENCE:?}: {acknowledged:?}");
+                panic!("the child did not exit within {CHILD_TIMEOUT:?}: {acknowledged:?}");
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -117,27 +123,27 @@ impl Writer {
 }
 
 impl Acknowledged {
-    fn read(&mut self, line: &str) {
-        let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
+    fn record_line(&mut self, line: &str) {
+        let (keyword, rest) = line.split_once(' ').unwrap_or((line, ""));
         let number = rest.parse::<u64>();
-        match (word, number) {
+        match (keyword, number) {
             ("opened", _) => self.opened = true,
             ("done", _) => self.done = true,
             ("failed", _) => self.failure = Some(rest.to_owned()),
             ("vote", Ok(term)) => self.term = term,
             ("appended", Ok(index)) => {
-                self.end = index + 1;
-                self.acknowledgements += 1;
+                self.log_end = index + 1;
+                self.append_count += 1;
             }
             ("snapshot", Ok(index)) => self.snapshot = Some(index),
             _ => {}
         }
     }
 
-    /// Adds what was acknowledged before.
-    pub fn after(mut self, earlier: &Self) -> Self {
+    /// Merges in what an earlier child acknowledged on the same store.
+    pub fn merge(mut self, earlier: &Self) -> Self {
         self.term = self.term.max(earlier.term);
-        self.end = self.end.max(earlier.end);
+        self.log_end = self.log_end.max(earlier.log_end);
         self.snapshot = self.snapshot.max(earlier.snapshot);
         self
     }

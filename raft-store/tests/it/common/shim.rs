@@ -1,11 +1,11 @@
-//! A disk that fails when a test says so, for a child.
+//! Injects disk faults into a child process through an `LD_PRELOAD` library (the shim).
 
 use std::path::{Path, PathBuf};
 
 use quorate_faults::{FaultyDisk, preload};
 use tempfile::TempDir;
 
-/// With a place for the child's data.
+/// A fault-injecting disk, with a temporary directory for the child's data.
 pub struct Shim {
     directory: TempDir,
     disk: FaultyDisk,
@@ -18,27 +18,29 @@ impl Shim {
         Self { directory, disk }
     }
 
-    pub fn database(&self, name: &str) -> PathBuf {
-        self.data().join(name)
+    pub fn database_dir(&self, name: &str) -> PathBuf {
+        self.data_dir().join(name)
     }
 
-    pub fn data(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.directory.path().join("data")
     }
 
+    /// Selects the fault to inject, such as "eio", "slow 100" or "none".
     pub fn set(&self, fault: &str) {
-        self.disk.set(fault).unwrap();
+        self.disk.set_fault(fault).unwrap();
     }
 
-    /// For a child whose files below `below` are struck.
-    pub fn environment(&self, below: &Path) -> [(&'static str, String); 3] {
-        let text = |path: &Path| path.to_str().unwrap().to_owned();
-        let [control, below] = self.disk.environment(below);
+    /// Returns the environment variables that make a child load the shim and suffer faults on files
+    /// under `root`.
+    pub fn environment(&self, root: &Path) -> [(&'static str, String); 3] {
+        let to_string = |path: &Path| path.to_str().unwrap().to_owned();
+        let [control_var, root_var] = self.disk.environment(root);
         let library = preload(&[self.disk.library()]);
         [
-            ("LD_PRELOAD", text(Path::new(&library))),
-            (control.0, text(control.1)),
-            (below.0, text(below.1)),
+            ("LD_PRELOAD", to_string(Path::new(&library))),
+            (control_var.0, to_string(control_var.1)),
+            (root_var.0, to_string(root_var.1)),
         ]
     }
 }

@@ -1,4 +1,5 @@
-//! Whether a store holds all that was acknowledged.
+//! Checks that, after a crash, a store still holds every write that the child process reported as
+//! acknowledged.
 
 use std::path::Path;
 
@@ -6,10 +7,10 @@ use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::{EntryPayload, RaftLogReader as _};
 
 use super::process::Acknowledged;
-use super::{ChainMachine, open_directory, payload};
+use super::{HashChainMachine, open_store_at, payload};
 
-/// Opens the store in `directory` and compares it with what was promised;
-/// returns what is missing or wrong.
+/// Opens the store in `directory` and checks its vote, log and snapshot against `acknowledged`. The
+/// error describes what is missing or wrong.
 pub fn verify(directory: &Path, acknowledged: &Acknowledged) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
@@ -18,21 +19,21 @@ pub fn verify(directory: &Path, acknowledged: &Acknowledged) -> Result<(), Strin
 }
 
 async fn verify_store(directory: &Path, acknowledged: &Acknowledged) -> Result<(), String> {
-    let mut opened = open_directory(directory).map_err(|error| format!("open: {error}"))?;
-    let log = &mut opened.log;
+    let mut store = open_store_at(directory).map_err(|error| format!("open: {error}"))?;
+    let log = &mut store.log;
     let vote = log.read_vote().await.unwrap().unwrap_or_default();
     if vote.leader_id.term < acknowledged.term {
         return Err(format!(
-            "vote {vote}, acknowledged term {}",
+            "the stored vote is {vote}, but term {} was acknowledged",
             acknowledged.term
         ));
     }
     let state = log.get_log_state().await.unwrap();
     let end = state.last_log_id.map_or(0, |last| last.index + 1);
-    if end < acknowledged.end {
+    if end < acknowledged.log_end {
         return Err(format!(
-            "the log ends at {end}, acknowledged {}",
-            acknowledged.end
+            "the log ends at {end}, but was acknowledged up to {}",
+            acknowledged.log_end
         ));
     }
     let start = state
@@ -40,40 +41,43 @@ async fn verify_store(directory: &Path, acknowledged: &Acknowledged) -> Result<(
         .map_or(0, |purged| purged.index + 1);
     let entries = log.try_get_log_entries(start..end).await;
     let entries = entries.map_err(|error| format!("log: {error}"))?;
-    let mut expected = start;
+    let mut expected_index = start;
     for entry in entries {
-        let EntryPayload::Normal(found) = entry.payload else {
-            return Err(format!("entry {expected} has no payload"));
+        let EntryPayload::Normal(actual_payload) = entry.payload else {
+            return Err(format!("entry {expected_index} has no payload"));
         };
-        if entry.log_id.index != expected || found.0 != payload(expected) {
+        if entry.log_id.index != expected_index || actual_payload.0 != payload(expected_index) {
             return Err(format!(
-                "entry {expected} is not what was written: {}",
+                "entry {expected_index} differs from what was written; found {}",
                 entry.log_id
             ));
         }
-        expected += 1;
+        expected_index += 1;
     }
-    if expected != end {
-        return Err(format!("entries end at {expected}, the log at {end}"));
+    if expected_index != end {
+        return Err(format!(
+            "the entries read end at {expected_index}, but the log ends at {end}"
+        ));
     }
-    let (applied, _) = opened.states.applied_state().await.unwrap();
+    let (applied, _) = store.state_machine.applied_state().await.unwrap();
     let applied = applied.map(|applied| applied.index);
     if applied < acknowledged.snapshot || applied.map_or(0, |index| index + 1) < start {
-        let promised = acknowledged.snapshot;
+        let acknowledged_snapshot = acknowledged.snapshot;
         return Err(format!(
-            "snapshot {applied:?}, acknowledged {promised:?}, log from {start}"
+            "the snapshot ends at {applied:?}, but {acknowledged_snapshot:?} was acknowledged \
+             and the log starts at {start}"
         ));
     }
-    let found = opened.machine.read().unwrap().clone();
-    let mut machine = ChainMachine::default();
+    let actual_machine = store.machine.read().unwrap().clone();
+    let mut expected_machine = HashChainMachine::default();
     for index in 0..applied.map_or(0, |index| index + 1) {
-        machine.step(index, &payload(index));
+        expected_machine.hash_entry(index, &payload(index));
     }
-    if machine != found {
+    if expected_machine != actual_machine {
         return Err(format!(
-            "the snapshot at {applied:?} holds {found:?}, not {machine:?}"
+            "the snapshot at {applied:?} holds {actual_machine:?}, not {expected_machine:?}"
         ));
     }
-    opened.close();
+    store.close();
     Ok(())
 }

@@ -1,69 +1,77 @@
-//! The claim of one client: a compare-and-set whose version is its epoch.
+//! Sequential specification of the ownership of one client ID.
+//!
+//! A node becomes the owner with a *claim*: a compare-and-set whose version number is the *epoch*.
+//! In each step, a `response` of `None` means that the caller never got one.
 
 use std::collections::BTreeSet;
 
 use super::Specification;
 
-/// Starts unclaimed. `granted` are all epochs that some client was told it got:
-/// an epoch outside of it, when seen, comes from a claim that was never answered.
+/// The specification. The client ID is initially unowned.
 #[derive(Debug, Clone, Default)]
 pub struct Claims {
+    /// Every epoch that was returned in a `Granted` response. Any other observed epoch must come
+    /// from a claim that got no response.
     pub granted: BTreeSet<u64>,
 }
 
-/// A life of a node, as a claim holds it.
+/// A node and its incarnation, a counter that increases whenever the node restarts or rejoins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Life {
+pub struct NodeIncarnation {
     pub node: u64,
     pub incarnation: u64,
 }
 
-/// Who holds the claim, as a reader sees it.
+/// The current owner, as returned by a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Holding {
-    pub life: Life,
+pub struct Ownership {
+    pub owner: NodeIncarnation,
     pub epoch: u64,
 }
 
-/// The epoch is `None` while only its unanswered claim is known.
+/// The current owner, as tracked by the specification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Holder {
-    life: Life,
+pub struct OwnerState {
+    owner: NodeIncarnation,
+    /// `None` if the claim got no response and no operation has observed its epoch yet.
     epoch: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimsStep {
+    /// Makes `owner` the owner if the current epoch is `expected` (`None`: unowned).
     Claim {
-        life: Life,
+        owner: NodeIncarnation,
         expected: Option<u64>,
-        answer: Option<ClaimAnswer>,
+        response: Option<ClaimResponse>,
     },
-    /// Only the node that holds the claim can end it.
+    /// Gives up ownership. Succeeds only for the owning node at the current epoch.
     Release {
         node: u64,
         epoch: u64,
-        answer: Option<ReleaseAnswer>,
+        response: Option<ReleaseResponse>,
     },
-    Read(Option<Holding>),
-    /// A new life of the node begins: what its earlier lives held is free.
-    Announce(Life),
+    Read(Option<Ownership>),
+    /// A node registers a new incarnation, which releases any claim of its earlier ones.
+    Register(NodeIncarnation),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClaimAnswer {
+pub enum ClaimResponse {
+    /// The claim succeeded and was assigned this epoch.
     Granted(u64),
-    /// Another epoch than the expected one is current.
-    Lost(Option<u64>),
+    /// The current epoch, given here, differs from the expected one.
+    Conflict(Option<u64>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReleaseAnswer {
+pub enum ReleaseResponse {
     Released,
-    Lost(Option<u64>),
+    /// The node is not the owner at that epoch. Contains the current epoch.
+    Conflict(Option<u64>),
 }
 
-type State = Option<Holder>;
+type State = Option<OwnerState>;
 
 impl Specification for Claims {
     type State = State;
@@ -76,23 +84,24 @@ impl Specification for Claims {
     fn apply(&self, state: &State, step: &ClaimsStep) -> Option<State> {
         match *step {
             ClaimsStep::Claim {
-                life,
+                owner,
                 expected,
-                answer,
-            } => self.claim(*state, life, expected, answer),
+                response,
+            } => self.claim(*state, owner, expected, response),
             ClaimsStep::Release {
                 node,
                 epoch,
-                answer,
-            } => self.release(*state, node, epoch, answer),
-            ClaimsStep::Read(seen) => match seen {
+                response,
+            } => self.release(*state, node, epoch, response),
+            ClaimsStep::Read(observed) => match observed {
                 None => state.is_none().then_some(None),
-                Some(holding) => self
-                    .at_epoch(*state, Some(holding.epoch))
-                    .filter(|state| state.is_some_and(|holder| holder.life == holding.life)),
+                Some(ownership) => self
+                    .observe_epoch(*state, Some(ownership.epoch))
+                    .filter(|state| state.is_some_and(|current| current.owner == ownership.owner)),
             },
-            ClaimsStep::Announce(life) => Some(state.filter(|holder| {
-                holder.life.node != life.node || holder.life.incarnation >= life.incarnation
+            ClaimsStep::Register(incarnation) => Some(state.filter(|current| {
+                current.owner.node != incarnation.node
+                    || current.owner.incarnation >= incarnation.incarnation
             })),
         }
     }
@@ -102,18 +111,18 @@ impl Claims {
     fn claim(
         &self,
         state: State,
-        life: Life,
+        owner: NodeIncarnation,
         expected: Option<u64>,
-        answer: Option<ClaimAnswer>,
+        response: Option<ClaimResponse>,
     ) -> Option<State> {
-        let matches = is_current(state, expected);
-        let held_by = |epoch| Some(Holder { life, epoch });
-        match answer {
-            Some(ClaimAnswer::Granted(epoch)) => matches.then(|| held_by(Some(epoch))),
-            Some(ClaimAnswer::Lost(current)) => {
-                (current != expected).then(|| self.at_epoch(state, current))?
+        let succeeds = is_current(state, expected);
+        let owned_at = |epoch| Some(OwnerState { owner, epoch });
+        match response {
+            Some(ClaimResponse::Granted(epoch)) => succeeds.then(|| owned_at(Some(epoch))),
+            Some(ClaimResponse::Conflict(current)) => {
+                (current != expected).then(|| self.observe_epoch(state, current))?
             }
-            None if matches => Some(held_by(None)),
+            None if succeeds => Some(owned_at(None)),
             None => Some(state),
         }
     }
@@ -123,29 +132,29 @@ impl Claims {
         state: State,
         node: u64,
         epoch: u64,
-        answer: Option<ReleaseAnswer>,
+        response: Option<ReleaseResponse>,
     ) -> Option<State> {
-        let is_holder = state.is_some_and(|holder| holder.life.node == node);
-        let matches = is_holder && is_current(state, Some(epoch));
-        match answer {
-            Some(ReleaseAnswer::Released) => matches.then_some(None),
-            Some(ReleaseAnswer::Lost(current)) => {
-                (!matches).then(|| self.at_epoch(state, current))?
+        let is_owner = state.is_some_and(|current| current.owner.node == node);
+        let succeeds = is_owner && is_current(state, Some(epoch));
+        match response {
+            Some(ReleaseResponse::Released) => succeeds.then_some(None),
+            Some(ReleaseResponse::Conflict(current)) => {
+                (!succeeds).then(|| self.observe_epoch(state, current))?
             }
-            None if matches => Some(None),
+            None if succeeds => Some(None),
             None => Some(state),
         }
     }
 
-    /// The state after somebody saw that `epoch` is current, if it can be.
-    fn at_epoch(&self, state: State, epoch: Option<u64>) -> Option<State> {
+    /// Returns the state after observing that `epoch` is current, or `None` if that is impossible.
+    fn observe_epoch(&self, state: State, epoch: Option<u64>) -> Option<State> {
         match (state, epoch) {
             (None, None) => Some(None),
-            (Some(holder), Some(seen)) => match holder.epoch {
-                Some(known) => (known == seen).then_some(state),
-                None => (!self.granted.contains(&seen)).then_some(Some(Holder {
-                    epoch: Some(seen),
-                    ..holder
+            (Some(current), Some(observed)) => match current.epoch {
+                Some(known) => (known == observed).then_some(state),
+                None => (!self.granted.contains(&observed)).then_some(Some(OwnerState {
+                    epoch: Some(observed),
+                    ..current
                 })),
             },
             (None, Some(_)) | (Some(_), None) => None,
@@ -153,12 +162,12 @@ impl Claims {
     }
 }
 
-/// A client can only expect an epoch that somebody saw before, and seeing it
-/// made it known: an epoch that is still unknown is never the expected one.
+/// Whether `expected` is the current epoch. A caller can only expect an epoch that was observed
+/// earlier, so an epoch that is still unknown never matches.
 fn is_current(state: State, expected: Option<u64>) -> bool {
     match (state, expected) {
         (None, None) => true,
-        (Some(holder), Some(expected)) => holder.epoch == Some(expected),
+        (Some(current), Some(expected)) => current.epoch == Some(expected),
         (None, Some(_)) | (Some(_), None) => false,
     }
 }

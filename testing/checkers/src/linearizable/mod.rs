@@ -1,8 +1,12 @@
-//! Whether one copy of an object, used by one client at a time, could have given the answers
-//! that many clients got at once.
+//! Linearizability checking: could a single copy of an object, executing one operation at a time,
+//! have produced the responses that concurrent clients observed?
 //!
-//! The search trusts nothing but the clients' own times and answers, and is itself tested
-//! against the definition, spelled out by brute force.
+//! The checkers use only the clients' own timestamps and responses, and are tested against a
+//! brute-force implementation of the definition.
+//!
+//! - [`wgl`]: a general search that works for any [`Specification`].
+//! - [`unique`]: a fast check for registers whose writes all have distinct values.
+//! - [`register`] and [`claims`]: specifications of a register and of client ID ownership.
 
 pub mod claims;
 pub mod register;
@@ -10,38 +14,38 @@ pub mod unique;
 pub mod wgl;
 
 #[cfg(test)]
-mod definition;
+mod brute_force;
 #[cfg(test)]
-mod definition_tests;
+mod tests;
 
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// What one copy of an object, used by one client at a time, would do.
+/// The sequential behaviour of an object.
 pub trait Specification {
     type State: Clone + Eq + Hash + Debug;
-    /// One operation together with what its client saw.
+    /// An operation together with the response that its client observed.
     type Step: Clone + Debug;
 
     fn initial(&self) -> Self::State;
 
-    /// The state after `step`, or `None` if this answer was impossible here.
+    /// Returns the state after `step`, or `None` if its response is impossible in `state`.
     fn apply(&self, state: &Self::State, step: &Self::Step) -> Option<Self::State>;
 }
 
-/// An operation and the time its client waited for it.
+/// An operation and the interval from its invocation to its response.
 #[derive(Debug, Clone)]
 pub struct Span<S> {
     pub invoked: u64,
-    /// `None`: the client never learned whether it happened, so it may take
-    /// effect at any later time, or never.
+    /// `None` if the client got no response. The operation may then take effect at any later time,
+    /// or never.
     pub completed: Option<u64>,
     pub step: S,
 }
 
 impl<S> Span<S> {
-    /// Whether this one was over before the other began: the order that every
-    /// explanation has to keep. Operations that touch in time are concurrent.
+    /// Whether this operation completed before `other` was invoked. Every linearization must
+    /// preserve this real-time order. Operations whose intervals touch are concurrent.
     pub fn precedes(&self, other: &Self) -> bool {
         self.completed
             .is_some_and(|completed| completed < other.invoked)

@@ -1,19 +1,19 @@
-//! One replicated value that clients write, remove and read.
+//! Sequential specification of a register: one value that clients write, remove and read.
 
 use super::Specification;
 
-/// Starts without a value.
+/// The specification. The register is initially empty.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Register;
 
-/// Values are numbers that no two writes of a run share.
+/// A register operation. No two writes of a run use the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegisterStep {
     /// `None` removes the value.
     Write(Option<u64>),
     Read(Option<u64>),
-    /// Removes a value below this one: a node's new incarnation drops the
-    /// routes of its earlier ones.
+    /// Removes the value if it is less than the given one. This models how a node's new incarnation
+    /// (after a restart or rejoin) drops the routes of its earlier incarnations.
     Expire(u64),
 }
 
@@ -28,7 +28,7 @@ impl Specification for Register {
     fn apply(&self, state: &Self::State, step: &Self::Step) -> Option<Self::State> {
         match step {
             RegisterStep::Write(value) => Some(*value),
-            RegisterStep::Expire(bound) => Some(state.filter(|value| value >= bound)),
+            RegisterStep::Expire(minimum) => Some(state.filter(|value| value >= minimum)),
             RegisterStep::Read(value) => (value == state).then_some(*state),
         }
     }

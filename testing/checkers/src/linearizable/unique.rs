@@ -1,9 +1,9 @@
-//! Registers whose writes all have values of their own, in the time that sorting takes.
+//! An O(n log n) linearizability check for registers whose writes all have distinct values.
 //!
-//! Then every read names its write, and all operations on one value stand together in any order
-//! that explains the answers. Two values contradict each other when each has an operation that
-//! was over before one of the other's began; if no two do, there is an order (Gibbons and
-//! Korach, "Testing shared memories").
+//! Each read then identifies its write, and the operations on one value are contiguous in any
+//! linearization. Two values conflict if each has an operation that completed before an operation
+//! on the other was invoked. If no two values conflict, a linearization exists (Gibbons and Korach,
+//! "Testing shared memories").
 
 use std::collections::BTreeMap;
 
@@ -15,90 +15,107 @@ pub enum Access<V> {
     Read(V),
 }
 
-/// Operations that no order explains, by their places in the history.
+/// Operations that cannot be linearized, identified by their indices in the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Contradiction {
-    /// Nobody has written it.
-    Unwritten { read: usize },
-    /// It was read before it was written.
-    Foreseen { read: usize, write: usize },
-    /// `first` came before `second` and after it.
-    Interleaved { first: Value, second: Value },
+    /// A read returned a value that was never written.
+    NeverWritten { read: usize },
+    /// A read completed before the write of its value was invoked.
+    ReadBeforeWrite { read: usize, write: usize },
+    /// The operations on `first` must be ordered both before and after those on `second`.
+    Interleaved {
+        first: ValueGroup,
+        second: ValueGroup,
+    },
 }
 
-/// What was done with one value.
+/// Summary of the write and all reads of one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Value {
+pub struct ValueGroup {
+    /// Index of the write.
     pub write: usize,
-    /// The operation that ended first, and when.
-    pub ended: (u64, usize),
-    /// The operation that began last, and when.
-    pub began: (u64, usize),
+    /// Time and index of the operation that completed first.
+    pub first_completed: (u64, usize),
+    /// Time and index of the operation that was invoked last.
+    pub last_invoked: (u64, usize),
 }
 
-impl Value {
-    const fn is_spread(&self) -> bool {
-        self.ended.0 < self.began.0
+impl ValueGroup {
+    /// Whether the register must hold this value for a whole interval, from `first_completed` to
+    /// `last_invoked`. The literature calls such an interval a forward zone.
+    const fn is_forward(&self) -> bool {
+        self.first_completed.0 < self.last_invoked.0
     }
 }
 
-/// Finds what contradicts itself first. An unanswered read says nothing; an unanswered write
-/// has happened if somebody has read it.
+/// Returns the first contradiction found, if any. Reads without a response are ignored; a write
+/// without a response counts only if its value was read.
+///
+/// # Panics
+///
+/// If two writes have the same value.
 pub fn check<V: Ord + Clone>(spans: &[Span<Access<V>>]) -> Result<(), Contradiction> {
-    let mut values = values(spans)?;
-    values.sort_by_key(|value| value.ended);
-    let spread: Vec<Value> = values.iter().filter(|it| it.is_spread()).copied().collect();
-    for pair in spread.windows(2) {
-        if pair[1].ended.0 < pair[0].began.0 {
+    let mut groups = group_by_value(spans)?;
+    groups.sort_by_key(|group| group.first_completed);
+    let forward: Vec<ValueGroup> = groups
+        .iter()
+        .filter(|group| group.is_forward())
+        .copied()
+        .collect();
+    for pair in forward.windows(2) {
+        if pair[1].first_completed.0 < pair[0].last_invoked.0 {
             return Err(Contradiction::Interleaved {
                 first: pair[0],
                 second: pair[1],
             });
         }
     }
-    // The spread ones do not overlap: one of them alone can hold another value within it.
-    for value in values.iter().filter(|it| !it.is_spread()) {
-        let after = spread.partition_point(|it| it.ended.0 < value.began.0);
-        if let Some(around) = after.checked_sub(1).map(|at| spread[at])
-            && value.ended.0 < around.began.0
+    // Forward zones are disjoint at this point, so at most one can enclose another group.
+    for group in groups.iter().filter(|group| !group.is_forward()) {
+        let later_index =
+            forward.partition_point(|zone| zone.first_completed.0 < group.last_invoked.0);
+        if let Some(enclosing) = later_index.checked_sub(1).map(|index| forward[index])
+            && group.first_completed.0 < enclosing.last_invoked.0
         {
             return Err(Contradiction::Interleaved {
-                first: around,
-                second: *value,
+                first: enclosing,
+                second: *group,
             });
         }
     }
     Ok(())
 }
 
-fn values<V: Ord + Clone>(spans: &[Span<Access<V>>]) -> Result<Vec<Value>, Contradiction> {
-    let mut values = BTreeMap::new();
-    for (at, span) in spans.iter().enumerate() {
+fn group_by_value<V: Ord + Clone>(
+    spans: &[Span<Access<V>>],
+) -> Result<Vec<ValueGroup>, Contradiction> {
+    let mut groups = BTreeMap::new();
+    for (index, span) in spans.iter().enumerate() {
         if let Access::Write(value) = &span.step {
-            let written = Value {
-                write: at,
-                ended: (span.completed.unwrap_or(u64::MAX), at),
-                began: (span.invoked, at),
+            let group = ValueGroup {
+                write: index,
+                first_completed: (span.completed.unwrap_or(u64::MAX), index),
+                last_invoked: (span.invoked, index),
             };
-            let former = values.insert(value.clone(), written);
-            assert!(former.is_none(), "two writes have the same value");
+            let previous = groups.insert(value.clone(), group);
+            assert!(previous.is_none(), "two writes have the same value");
         }
     }
-    for (at, span) in spans.iter().enumerate() {
+    for (index, span) in spans.iter().enumerate() {
         let (Access::Read(value), Some(completed)) = (&span.step, span.completed) else {
             continue;
         };
-        let Some(written) = values.get_mut(value) else {
-            return Err(Contradiction::Unwritten { read: at });
+        let Some(group) = groups.get_mut(value) else {
+            return Err(Contradiction::NeverWritten { read: index });
         };
-        if completed < spans[written.write].invoked {
-            let write = written.write;
-            return Err(Contradiction::Foreseen { read: at, write });
+        if completed < spans[group.write].invoked {
+            let write = group.write;
+            return Err(Contradiction::ReadBeforeWrite { read: index, write });
         }
-        written.ended = written.ended.min((completed, at));
-        written.began = written.began.max((span.invoked, at));
+        group.first_completed = group.first_completed.min((completed, index));
+        group.last_invoked = group.last_invoked.max((span.invoked, index));
     }
-    // One that nobody has answered or read may never have happened.
-    values.retain(|_, it| it.ended.0 != u64::MAX);
-    Ok(values.into_values().collect())
+    // A write that got no response and was never read may not have taken effect.
+    groups.retain(|_, group| group.first_completed.0 != u64::MAX);
+    Ok(groups.into_values().collect())
 }

@@ -1,73 +1,80 @@
-//! The linearizability search of Wing and Gong with Lowe's memory.
+//! The Wing and Gong linearizability search, with Lowe's memoisation.
 //!
-//! It walks the calls and returns in time order and tries to let each open call
-//! take effect. A return whose call has no place yet means: undo the last
-//! choice. A pair (calls that took effect, state) is entered only once.
+//! The search walks calls and returns in time order and tries to linearize each pending call. On
+//! reaching the return of a call that is not yet linearized, it backtracks. Each pair of
+//! (linearized calls, state) is visited only once.
 
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
 
 use super::{Span, Specification};
 
-/// The answer of the search.
+/// The result of the search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,
-    /// No order explains the answers; the text shows where the best try ended.
+    /// No linearization exists. The string describes where the longest attempt failed.
     Violation(String),
-    /// The search was given up after its budget; says nothing.
+    /// The step budget ran out, so the result is inconclusive.
     Exhausted,
 }
 
-/// Searches an order that explains `spans`, in at most `budget` steps.
+/// Searches for a linearization of `spans` in at most `max_steps` steps.
 pub fn check<S: Specification>(
     specification: &S,
     spans: &[Span<S::Step>],
-    budget: usize,
+    max_steps: usize,
 ) -> Verdict {
     let mut search = Search::new(specification, spans);
-    for _ in 0..budget {
+    for _ in 0..max_steps {
         match search.advance() {
-            Progress::Going => {}
-            Progress::Explained => return Verdict::Linearizable,
-            Progress::Stuck => return Verdict::Violation(search.story()),
+            Progress::Continue => {}
+            Progress::Linearized => return Verdict::Linearizable,
+            Progress::Stuck => return Verdict::Violation(search.describe_failure()),
         }
     }
     Verdict::Exhausted
 }
 
 enum Progress {
-    Going,
-    Explained,
+    Continue,
+    Linearized,
     Stuck,
 }
 
-/// A call or a return in the doubly linked list of what is still to explain.
+/// A call or return in the doubly linked list of operations that are not yet linearized.
 #[derive(Debug, Clone, Copy)]
 struct Event {
+    /// Index of the operation in `Search::spans`.
     span: usize,
     is_call: bool,
     previous: usize,
     next: usize,
 }
 
+/// Index of the list's sentinel node.
 const HEAD: usize = 0;
 
 struct Search<'a, S: Specification> {
     specification: &'a S,
     spans: &'a [Span<S::Step>],
     events: Vec<Event>,
-    /// Where each span's return stands, if it has one.
+    /// For each span, the index of its return in `events`, if it has one.
     returns: Vec<Option<usize>>,
+    /// For each span, the index of its call in `events`.
     calls: Vec<usize>,
-    at: usize,
+    /// Index in `events` of the next event to examine.
+    cursor: usize,
     state: S::State,
-    taken: Vec<u64>,
-    unexplained: usize,
-    choices: Vec<(usize, S::State)>,
-    seen: HashSet<(Vec<u64>, S::State), FixedState>,
-    deepest: usize,
-    deepest_at: Option<(usize, S::State)>,
+    /// Bitset of the spans that are currently linearized.
+    linearized: Vec<u64>,
+    remaining_returns: usize,
+    /// The linearized spans in order, each with the state before it.
+    stack: Vec<(usize, S::State)>,
+    visited: HashSet<(Vec<u64>, S::State), FixedState>,
+    max_depth: usize,
+    /// The span that blocked the longest attempt, and the state at that point.
+    deepest_failure: Option<(usize, S::State)>,
 }
 
 impl<'a, S: Specification> Search<'a, S> {
@@ -76,11 +83,14 @@ impl<'a, S: Specification> Search<'a, S> {
         for (index, span) in spans.iter().enumerate() {
             order.push((span.invoked, false, index));
             if let Some(completed) = span.completed {
-                assert!(span.invoked <= completed, "a span ends before it begins");
+                assert!(
+                    span.invoked <= completed,
+                    "span completes before it is invoked"
+                );
                 order.push((completed, true, index));
             }
         }
-        // At equal times calls stand before returns: touching is concurrent.
+        // At equal times calls sort before returns, so touching intervals count as concurrent.
         order.sort_unstable();
 
         let mut events = vec![Event {
@@ -111,78 +121,86 @@ impl<'a, S: Specification> Search<'a, S> {
         Self {
             specification,
             spans,
-            at: events[HEAD].next,
+            cursor: events[HEAD].next,
             events,
-            unexplained: returns.iter().flatten().count(),
+            remaining_returns: returns.iter().flatten().count(),
             returns,
             calls,
             state: specification.initial(),
-            taken: vec![0; spans.len().div_ceil(64)],
-            choices: Vec::new(),
-            seen: HashSet::with_hasher(FixedState::default()),
-            deepest: 0,
-            deepest_at: None,
+            linearized: vec![0; spans.len().div_ceil(64)],
+            stack: Vec::new(),
+            visited: HashSet::with_hasher(FixedState::default()),
+            max_depth: 0,
+            deepest_failure: None,
         }
     }
 
     fn advance(&mut self) -> Progress {
-        if self.unexplained == 0 {
-            return Progress::Explained;
+        if self.remaining_returns == 0 {
+            return Progress::Linearized;
         }
-        // With returns left, the walk meets one of them before the list ends.
-        assert_ne!(self.at, HEAD, "ran past a return");
-        let event = self.events[self.at];
+        // While returns remain, the walk reaches one before the end of the list.
+        assert_ne!(
+            self.cursor, HEAD,
+            "reached the end of the list while returns remain"
+        );
+        let event = self.events[self.cursor];
         if event.is_call {
             self.try_call(event);
-            return Progress::Going;
+            return Progress::Continue;
         }
-        self.remember_depth(event.span);
-        self.undo()
+        self.record_failure(event.span);
+        self.backtrack()
     }
 
     fn try_call(&mut self, event: Event) {
         let step = &self.spans[event.span].step;
         if let Some(state) = self.specification.apply(&self.state, step) {
-            self.flip(event.span);
-            if self.seen.insert((self.taken.clone(), state.clone())) {
-                let former = std::mem::replace(&mut self.state, state);
-                self.choices.push((event.span, former));
+            self.toggle_linearized(event.span);
+            if self
+                .visited
+                .insert((self.linearized.clone(), state.clone()))
+            {
+                let previous_state = std::mem::replace(&mut self.state, state);
+                self.stack.push((event.span, previous_state));
                 self.lift(event.span);
-                self.at = self.events[HEAD].next;
+                self.cursor = self.events[HEAD].next;
                 return;
             }
-            self.flip(event.span);
+            self.toggle_linearized(event.span);
         }
-        self.at = event.next;
+        self.cursor = event.next;
     }
 
-    fn undo(&mut self) -> Progress {
-        let Some((span, state)) = self.choices.pop() else {
+    fn backtrack(&mut self) -> Progress {
+        let Some((span, state)) = self.stack.pop() else {
             return Progress::Stuck;
         };
         self.state = state;
-        self.flip(span);
+        self.toggle_linearized(span);
         self.unlift(span);
-        self.at = self.events[self.calls[span]].next;
-        Progress::Going
+        self.cursor = self.events[self.calls[span]].next;
+        Progress::Continue
     }
 
-    fn flip(&mut self, span: usize) {
-        self.taken[span / 64] ^= 1 << (span % 64);
+    fn toggle_linearized(&mut self, span: usize) {
+        self.linearized[span / 64] ^= 1 << (span % 64);
     }
 
+    /// Removes the call and return of `span` from the list.
     fn lift(&mut self, span: usize) {
         self.unlink(self.calls[span]);
         if let Some(position) = self.returns[span] {
             self.unlink(position);
-            self.unexplained -= 1;
+            self.remaining_returns -= 1;
         }
     }
 
+    /// Reverses `lift`.
     fn unlift(&mut self, span: usize) {
         if let Some(position) = self.returns[span] {
             self.relink(position);
-            self.unexplained += 1;
+            self.remaining_returns += 1;
         }
         self.relink(self.calls[span]);
     }
@@ -199,19 +217,19 @@ impl<'a, S: Specification> Search<'a, S> {
         self.events[next].previous = position;
     }
 
-    fn remember_depth(&mut self, blocked: usize) {
-        if self.deepest_at.is_none() || self.choices.len() > self.deepest {
-            self.deepest = self.choices.len();
-            self.deepest_at = Some((blocked, self.state.clone()));
+    fn record_failure(&mut self, blocked: usize) {
+        if self.deepest_failure.is_none() || self.stack.len() > self.max_depth {
+            self.max_depth = self.stack.len();
+            self.deepest_failure = Some((blocked, self.state.clone()));
         }
     }
 
-    fn story(&self) -> String {
-        let Some((blocked, state)) = &self.deepest_at else {
-            return "nothing could be explained".to_owned();
+    fn describe_failure(&self) -> String {
+        let Some((blocked, state)) = &self.deepest_failure else {
+            return "no operation could be linearized".to_owned();
         };
         let blocked = &self.spans[*blocked];
-        let around: Vec<String> = self
+        let concurrent: Vec<String> = self
             .spans
             .iter()
             .filter(|span| !span.precedes(blocked) && !blocked.precedes(span))
@@ -219,10 +237,11 @@ impl<'a, S: Specification> Search<'a, S> {
             .map(|span| format!("{span:?}"))
             .collect();
         format!(
-            "after {} of {} operations the state is {state:?} and nothing explains {blocked:?}; at the same time: {}",
-            self.deepest,
+            "after {} of {} operations the state is {state:?} and {blocked:?} cannot be \
+             linearized; concurrent operations: {}",
+            self.max_depth,
             self.spans.len(),
-            around.join(", "),
+            concurrent.join(", "),
         )
     }
 }

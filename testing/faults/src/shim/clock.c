@@ -1,6 +1,7 @@
-/* A wall clock that is wrong, for a process that preloads this: by as many nanoseconds as the
- * first eight bytes of the file CLOCK_OFFSET say, from the moment on at which they are written
- * there. Clocks that only measure how much time passes stay right.
+/* LD_PRELOAD library that shifts the wall clock of a process. Monotonic clocks are unaffected.
+ *
+ * CLOCK_OFFSET names a file whose first eight bytes are the offset in nanoseconds, as a signed
+ * native-endian integer. The file is memory-mapped, so a new offset takes effect immediately.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -12,26 +13,27 @@
 #include <time.h>
 #include <unistd.h>
 
-static const volatile int64_t *offset;
+static const volatile int64_t *offset_ns;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 
-__attribute__((constructor)) static void begin(void) {
+__attribute__((constructor)) static void init(void) {
     real_clock_gettime = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
     const char *path = getenv("CLOCK_OFFSET");
     if (path == NULL) return;
-    int file = open(path, O_RDONLY | O_CLOEXEC);
-    if (file < 0) return;
-    void *page = mmap(NULL, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
-    close(file);
-    if (page != MAP_FAILED) offset = page;
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0) return;
+    void *page = mmap(NULL, sizeof *offset_ns, PROT_READ, MAP_SHARED, fd, 0);
+    close(fd);
+    if (page != MAP_FAILED) offset_ns = page;
 }
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
-    if (real_clock_gettime == NULL) begin();
+    if (real_clock_gettime == NULL) init();
     int result = real_clock_gettime(clock, now);
-    if (result == 0 && offset != NULL && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) {
-        int64_t nanoseconds = now->tv_nsec + *offset % 1000000000;
-        now->tv_sec += *offset / 1000000000;
+    if (result == 0 && offset_ns != NULL &&
+        (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) {
+        int64_t nanoseconds = now->tv_nsec + *offset_ns % 1000000000;
+        now->tv_sec += *offset_ns / 1000000000;
         if (nanoseconds < 0) {
             nanoseconds += 1000000000;
             now->tv_sec -= 1;
@@ -46,10 +48,10 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 
 int gettimeofday(struct timeval *restrict now, void *restrict zone) {
     (void)zone;
-    struct timespec exact;
-    int result = clock_gettime(CLOCK_REALTIME, &exact);
-    now->tv_sec = exact.tv_sec;
-    now->tv_usec = exact.tv_nsec / 1000;
+    struct timespec precise;
+    int result = clock_gettime(CLOCK_REALTIME, &precise);
+    now->tv_sec = precise.tv_sec;
+    now->tv_usec = precise.tv_nsec / 1000;
     return result;
 }
 

@@ -1,15 +1,17 @@
-/* Faults of a disk, for a process that preloads this: the file named by
- * DISK_FAULT_CONTROL says what happens from then on to files below the
- * directory DISK_FAULT_BELOW. Its first word is one of
+/* LD_PRELOAD library that injects faults into the writes and syncs of a process.
  *
- *   none      all is well
- *   eio       writing and syncing fail with EIO
- *   eio-sync  only syncing fails
- *   enospc    the disk is full: writing fails, syncing does not
- *   no-sync   syncing does nothing and says that all is well
- *   slow N    syncing takes N milliseconds longer
+ * Only files under the directory DISK_FAULT_BELOW are affected. DISK_FAULT_CONTROL names a file
+ * that is read on every such call and selects the active fault:
  *
- * Each call that is struck adds a byte to the file DISK_FAULT_CONTROL with the ending .struck.
+ *   none      no fault
+ *   eio       writes and syncs fail with EIO
+ *   eio-sync  only syncs fail with EIO
+ *   enospc    writes fail with ENOSPC; syncs succeed
+ *   no-sync   fsync and fdatasync do nothing but report success
+ *   slow N    syncs take N milliseconds longer
+ *
+ * Each affected call appends one byte to "$DISK_FAULT_CONTROL.struck", so that a test can confirm
+ * from the size of that file that the fault was injected.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -28,11 +30,11 @@ enum fault { NONE, EIO_ALL, EIO_SYNC, FULL, NO_SYNC, SLOW };
 static enum fault current_fault(int *milliseconds) {
     const char *path = getenv("DISK_FAULT_CONTROL");
     if (path == NULL) return NONE;
-    int control = open(path, O_RDONLY | O_CLOEXEC);
-    if (control < 0) return NONE;
+    int control_fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (control_fd < 0) return NONE;
     char text[64] = {0};
-    ssize_t length = read(control, text, sizeof text - 1);
-    close(control);
+    ssize_t length = read(control_fd, text, sizeof text - 1);
+    close(control_fd);
     if (length <= 0) return NONE;
     if (strncmp(text, "eio-sync", 8) == 0) return EIO_SYNC;
     if (strncmp(text, "eio", 3) == 0) return EIO_ALL;
@@ -44,40 +46,40 @@ static enum fault current_fault(int *milliseconds) {
 
 #define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
 
-static void count_strike(void) {
+static void count_injection(void) {
     char path[4096];
     snprintf(path, sizeof path, "%s.struck", getenv("DISK_FAULT_CONTROL"));
-    int count = open(path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
-    if (count < 0) return;
-    /* Nobody can be told that it failed. */
-    if (REAL(write)(count, "x", 1) < 0) errno = 0;
-    close(count);
+    int counter_fd = open(path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
+    if (counter_fd < 0) return;
+    /* Best effort: there is no way to report a failure here. */
+    if (REAL(write)(counter_fd, "x", 1) < 0) errno = 0;
+    close(counter_fd);
 }
 
-static int is_below(int file) {
-    const char *below = getenv("DISK_FAULT_BELOW");
-    if (below == NULL) return 0;
-    char link[64], target[4096];
-    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-    ssize_t length = readlink(link, target, sizeof target - 1);
+static int is_in_target_dir(int fd) {
+    const char *target_dir = getenv("DISK_FAULT_BELOW");
+    if (target_dir == NULL) return 0;
+    char link[64], path[4096];
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    ssize_t length = readlink(link, path, sizeof path - 1);
     if (length < 0) return 0;
-    target[length] = 0;
-    size_t shared = strlen(below);
-    if (strncmp(target, below, shared) != 0) return 0;
-    return target[shared] == '/' || target[shared] == 0;
+    path[length] = 0;
+    size_t prefix_length = strlen(target_dir);
+    if (strncmp(path, target_dir, prefix_length) != 0) return 0;
+    return path[prefix_length] == '/' || path[prefix_length] == 0;
 }
 
-/* Returns whether the call is to fail; sleeps when it is to be slow. */
-static int struck(int file, int is_sync) {
-    int saved = errno, milliseconds = 0;
-    enum fault fault = is_below(file) ? current_fault(&milliseconds) : NONE;
-    int is_struck = fault == EIO_ALL || (fault != NONE && is_sync == (fault != FULL));
-    if (is_struck) count_strike();
+/* Applies the active fault, which may sleep. Returns 1 with errno set if the call must fail. */
+static int inject_fault(int fd, int is_sync) {
+    int saved_errno = errno, milliseconds = 0;
+    enum fault fault = is_in_target_dir(fd) ? current_fault(&milliseconds) : NONE;
+    int is_affected = fault == EIO_ALL || (fault != NONE && is_sync == (fault != FULL));
+    if (is_affected) count_injection();
     if (fault == SLOW && is_sync) {
-        struct timespec pause = {milliseconds / 1000, (milliseconds % 1000) * 1000000L};
-        nanosleep(&pause, NULL);
+        struct timespec delay = {milliseconds / 1000, (milliseconds % 1000) * 1000000L};
+        nanosleep(&delay, NULL);
     }
-    errno = saved;
+    errno = saved_errno;
     if (fault == EIO_ALL || (fault == EIO_SYNC && is_sync)) {
         errno = EIO;
         return 1;
@@ -89,46 +91,46 @@ static int struck(int file, int is_sync) {
     return 0;
 }
 
-/* Some files are written so that each write is a sync as well. */
-static int write_struck(int file) {
-    int saved = errno, flags = fcntl(file, F_GETFL);
-    errno = saved;
-    return struck(file, 0) || (flags >= 0 && flags & O_DSYNC && struck(file, 1));
+/* With O_DSYNC every write is also a sync, so sync faults apply too. */
+static int inject_write_fault(int fd) {
+    int saved_errno = errno, flags = fcntl(fd, F_GETFL);
+    errno = saved_errno;
+    return inject_fault(fd, 0) || (flags >= 0 && flags & O_DSYNC && inject_fault(fd, 1));
 }
 
-ssize_t write(int file, const void *bytes, size_t length) {
-    return write_struck(file) ? -1 : REAL(write)(file, bytes, length);
+ssize_t write(int fd, const void *bytes, size_t length) {
+    return inject_write_fault(fd) ? -1 : REAL(write)(fd, bytes, length);
 }
 
-ssize_t pwrite(int file, const void *bytes, size_t length, off_t offset) {
-    return write_struck(file) ? -1 : REAL(pwrite)(file, bytes, length, offset);
+ssize_t pwrite(int fd, const void *bytes, size_t length, off_t offset) {
+    return inject_write_fault(fd) ? -1 : REAL(pwrite)(fd, bytes, length, offset);
 }
 
-ssize_t pwrite64(int file, const void *bytes, size_t length, off64_t offset) {
-    return write_struck(file) ? -1 : REAL(pwrite64)(file, bytes, length, offset);
+ssize_t pwrite64(int fd, const void *bytes, size_t length, off64_t offset) {
+    return inject_write_fault(fd) ? -1 : REAL(pwrite64)(fd, bytes, length, offset);
 }
 
-ssize_t writev(int file, const struct iovec *pieces, int count) {
-    return write_struck(file) ? -1 : REAL(writev)(file, pieces, count);
+ssize_t writev(int fd, const struct iovec *buffers, int count) {
+    return inject_write_fault(fd) ? -1 : REAL(writev)(fd, buffers, count);
 }
 
-static int skips_syncs(int file) {
-    int saved = errno, milliseconds;
-    int skips = is_below(file) && current_fault(&milliseconds) == NO_SYNC;
-    errno = saved;
+static int skips_syncs(int fd) {
+    int saved_errno = errno, milliseconds;
+    int skips = is_in_target_dir(fd) && current_fault(&milliseconds) == NO_SYNC;
+    errno = saved_errno;
     return skips;
 }
 
-int fsync(int file) {
-    if (struck(file, 1)) return -1;
-    return skips_syncs(file) ? 0 : REAL(fsync)(file);
+int fsync(int fd) {
+    if (inject_fault(fd, 1)) return -1;
+    return skips_syncs(fd) ? 0 : REAL(fsync)(fd);
 }
 
-int fdatasync(int file) {
-    if (struck(file, 1)) return -1;
-    return skips_syncs(file) ? 0 : REAL(fdatasync)(file);
+int fdatasync(int fd) {
+    if (inject_fault(fd, 1)) return -1;
+    return skips_syncs(fd) ? 0 : REAL(fdatasync)(fd);
 }
 
-int sync_file_range(int file, off64_t offset, off64_t length, unsigned int flags) {
-    return struck(file, 1) ? -1 : REAL(sync_file_range)(file, offset, length, flags);
+int sync_file_range(int fd, off64_t offset, off64_t length, unsigned int flags) {
+    return inject_fault(fd, 1) ? -1 : REAL(sync_file_range)(fd, offset, length, flags);
 }

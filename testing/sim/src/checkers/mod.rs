@@ -1,8 +1,10 @@
-//! Decides from a recorded history whether the cluster kept its promises.
+//! History checks for the Raft scenario that rely on the revision (Raft log index) in each
+//! response.
 //!
-//! The revision check comes first: it is nearly linear and settles most cases
-//! through the log index that every reply carries. The linearizability search of
-//! `quorate-checkers` trusts nothing but the clients' own times and answers, key by key.
+//! - `revision`: reads match their revision, and revisions respect real-time order. It is nearly
+//!   linear, so it runs before the linearizability search of `quorate-checkers`, which uses only
+//!   the clients' timestamps and responses.
+//! - `replay`: computes which final values the acknowledged operations allow.
 
 pub mod replay;
 pub mod revision;

@@ -1,25 +1,26 @@
-//! What the operations leave behind in the end, told from their answers alone.
+//! Computes which final values of each object are consistent with the responses that clients
+//! received.
 //!
-//! The acknowledged ones are replayed in the order of their revisions. Those of
-//! one revision went in one entry, in an order that no client knows: each may
-//! have been the last. One without an answer may have come after all others.
+//! Acknowledged operations are replayed in revision order. Operations with the same revision share
+//! one Raft entry in unknown order, so any of them may be last. An unacknowledged operation may
+//! have taken effect after all the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Action, Answer, History, Object, Operation, Outcome};
+use crate::history::{Action, History, Object, Operation, Outcome, Response};
 use crate::journal::Journal;
-use quorate_checkers::linearizable::claims::{Holding, Life};
+use quorate_checkers::linearizable::claims::{NodeIncarnation, Ownership};
 
 #[derive(Debug)]
 pub struct Replay<'a> {
     journal: &'a Journal,
-    /// By object and revision, what was acknowledged there.
-    effects: BTreeMap<Object, BTreeMap<u64, BTreeSet<Answer>>>,
-    /// By node, the newest life that was acknowledged to have begun.
-    newest: BTreeMap<u64, u64>,
-    /// Clients and the epochs that were granted to acknowledged claims.
-    granted: BTreeSet<(u32, u64)>,
-    unanswered: Vec<&'a Operation>,
+    /// The acknowledged values, by object and revision.
+    effects: BTreeMap<Object, BTreeMap<u64, BTreeSet<Response>>>,
+    /// The newest acknowledged incarnation of each node.
+    latest_incarnations: BTreeMap<u64, u64>,
+    /// The `(client ID, epoch)` of each acknowledged claim.
+    granted_claims: BTreeSet<(u32, u64)>,
+    unacknowledged: Vec<&'a Operation>,
 }
 
 impl<'a> Replay<'a> {
@@ -27,59 +28,69 @@ impl<'a> Replay<'a> {
         let mut replay = Self {
             journal,
             effects: BTreeMap::new(),
-            newest: BTreeMap::new(),
-            granted: BTreeSet::new(),
-            unanswered: Vec::new(),
+            latest_incarnations: BTreeMap::new(),
+            granted_claims: BTreeSet::new(),
+            unacknowledged: Vec::new(),
         };
         for operation in history.operations() {
-            match (operation.answered(), operation.outcome) {
-                (Some((_, revision, answer)), _) => replay.add(operation, revision, answer),
+            match (operation.acknowledged(), operation.outcome) {
+                (Some((_, revision, response)), _) => replay.add(operation, revision, response),
                 (None, Outcome::Failed { .. }) => {}
-                (None, _) => replay.unanswered.push(operation),
+                (None, _) => replay.unacknowledged.push(operation),
             }
         }
         replay
     }
 
-    /// Whether a core may hold this in the end.
-    pub fn allows(&self, object: Object, value: Answer) -> bool {
-        if self.certain(object).contains(&value) {
+    /// Whether `value` is a valid final value of `object`.
+    pub fn allows(&self, object: Object, value: Response) -> bool {
+        if self.acknowledged_values(object).contains(&value) {
             return true;
         }
-        let last = self.last(object).map_or(0, |(revision, _)| revision);
-        let mut unanswered = self.unanswered.iter();
-        unanswered.any(|operation| self.may_leave(operation, object, value, last))
+        let last_revision = self
+            .last_acknowledged(object)
+            .map_or(0, |(revision, _)| revision);
+        let mut unacknowledged = self.unacknowledged.iter();
+        unacknowledged.any(|operation| self.may_produce(operation, object, value, last_revision))
     }
 
-    /// What the acknowledged operations leave, were they the only ones.
-    pub fn certain(&self, object: Object) -> BTreeSet<Answer> {
-        let last = self.last(object).map(|(_, values)| values.clone());
-        let values = last.unwrap_or_else(|| [nothing(object)].into());
+    /// Returns the possible final values if only the acknowledged operations took effect.
+    pub fn acknowledged_values(&self, object: Object) -> BTreeSet<Response> {
+        let last = self
+            .last_acknowledged(object)
+            .map(|(_, values)| values.clone());
+        let values = last.unwrap_or_else(|| [empty_value(object)].into());
         let values = values.into_iter();
         values.map(|value| self.expire(value, object)).collect()
     }
 
-    /// The last revision that did something to the object, and what.
-    fn last(&self, object: Object) -> Option<(u64, &BTreeSet<Answer>)> {
+    /// Returns the last revision with an acknowledged change to `object`, and the values written
+    /// there.
+    fn last_acknowledged(&self, object: Object) -> Option<(u64, &BTreeSet<Response>)> {
         let (revision, values) = self.effects.get(&object)?.last_key_value()?;
         Some((*revision, values))
     }
 
-    fn add(&mut self, operation: &Operation, revision: u64, answer: Answer) {
-        let life = operation.life;
-        let effect = match (operation.action, answer) {
-            (Action::Write(object, value), Answer::Done) => Some((object, Answer::Value(value))),
-            (Action::Claim { client, .. }, Answer::Claimed(epoch)) => {
-                self.granted.insert((client, epoch));
-                let holding = Holding { life, epoch };
-                Some((Object::Client(client), Answer::Holder(Some(holding))))
+    fn add(&mut self, operation: &Operation, revision: u64, response: Response) {
+        let process = operation.process;
+        let effect = match (operation.action, response) {
+            (Action::Write(object, value), Response::Done) => {
+                Some((object, Response::Value(value)))
             }
-            (Action::Release { client, .. }, Answer::Done) => {
-                Some((Object::Client(client), Answer::Holder(None)))
+            (Action::Claim { client, .. }, Response::Claimed(epoch)) => {
+                self.granted_claims.insert((client, epoch));
+                let owner = Ownership {
+                    owner: process,
+                    epoch,
+                };
+                Some((Object::Client(client), Response::Owner(Some(owner))))
             }
-            (Action::Announce, Answer::Done) => {
-                let newest = self.newest.entry(life.node).or_default();
-                *newest = life.incarnation.max(*newest);
+            (Action::Release { client, .. }, Response::Done) => {
+                Some((Object::Client(client), Response::Owner(None)))
+            }
+            (Action::MemberUp, Response::Done) => {
+                let latest = self.latest_incarnations.entry(process.node).or_default();
+                *latest = process.incarnation.max(*latest);
                 None
             }
             _ => None,
@@ -90,92 +101,106 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// What a life held is gone once a later one of its node has begun.
-    fn expire(&self, value: Answer, object: Object) -> Answer {
-        let is_over = life_of(object, value).is_some_and(|life| self.has_ended(life));
-        if is_over { nothing(object) } else { value }
+    /// Returns the empty value if `value` belongs to a superseded incarnation, whose routes and
+    /// claims have expired.
+    fn expire(&self, value: Response, object: Object) -> Response {
+        let is_expired =
+            owning_process(object, value).is_some_and(|process| self.is_superseded(process));
+        if is_expired {
+            empty_value(object)
+        } else {
+            value
+        }
     }
 
-    fn has_ended(&self, life: Life) -> bool {
-        let newest = self.newest.get(&life.node);
-        newest.is_some_and(|newest| *newest > life.incarnation)
+    fn is_superseded(&self, process: NodeIncarnation) -> bool {
+        let latest = self.latest_incarnations.get(&process.node);
+        latest.is_some_and(|latest| *latest > process.incarnation)
     }
 
-    /// Whether the operation, if it came last, leaves this value. One that took
-    /// effect in an entry before that of the last acknowledged one did not.
-    fn may_leave(&self, operation: &Operation, object: Object, value: Answer, last: u64) -> bool {
+    /// Whether the unacknowledged `operation` could have produced `value` by taking effect last. A
+    /// write that the journal shows before `last_revision` cannot have been last.
+    fn may_produce(
+        &self,
+        operation: &Operation,
+        object: Object,
+        value: Response,
+        last_revision: u64,
+    ) -> bool {
         if self.expire(value, object) != value {
             return false;
         }
-        let life = operation.life;
+        let process = operation.process;
         match (operation.action, object) {
-            (Action::Write(written, Some(number)), _) => {
-                written == object
-                    && value == Answer::Value(Some(number))
-                    && !self.is_over(object, number, last)
+            (Action::Write(target, Some(number)), _) => {
+                target == object
+                    && value == Response::Value(Some(number))
+                    && !self.was_overwritten(object, number, last_revision)
             }
-            (Action::Write(written, None), _) => written == object && value == nothing(object),
-            (Action::Claim { client, .. }, Object::Client(wanted)) => {
-                client == wanted
+            (Action::Write(target, None), _) => target == object && value == empty_value(object),
+            (Action::Claim { client, .. }, Object::Client(target_client)) => {
+                client == target_client
                     && match value {
-                        Answer::Holder(Some(holding)) => {
-                            holding.life == life && !self.granted.contains(&(client, holding.epoch))
+                        Response::Owner(Some(owner)) => {
+                            owner.owner == process
+                                && !self.granted_claims.contains(&(client, owner.epoch))
                         }
-                        // It took the client from the last one that was told so,
-                        // and lost it with its life.
-                        _ => self.has_ended(life),
+                        // The claim may have displaced the last acknowledged owner and then expired
+                        // with its incarnation.
+                        _ => self.is_superseded(process),
                     }
             }
-            (Action::Release { client, .. }, Object::Client(other)) => {
-                client == other && value == nothing(object)
+            (Action::Release { client, .. }, Object::Client(target_client)) => {
+                client == target_client && value == empty_value(object)
             }
-            (Action::Announce, Object::Route(_, node)) => {
-                node == life.node && value == nothing(object)
+            (Action::MemberUp, Object::Route(_, node)) => {
+                node == process.node && value == empty_value(object)
             }
-            (Action::Announce, Object::Client(client)) => {
-                value == nothing(object) && self.may_hold(client, life.node)
+            (Action::MemberUp, Object::Client(client)) => {
+                value == empty_value(object) && self.may_be_last_owner(client, process.node)
             }
             _ => false,
         }
     }
 
-    /// Whether a life of the node may be the last that held the client.
-    fn may_hold(&self, client: u32, node: u64) -> bool {
-        let last = self.last(Object::Client(client));
-        let was_told = last.is_some_and(|(_, holders)| {
-            let lives = holders
+    /// Whether some incarnation of `node` may be the last owner of the client ID.
+    fn may_be_last_owner(&self, client: u32, node: u64) -> bool {
+        let last = self.last_acknowledged(Object::Client(client));
+        let is_acknowledged_owner = last.is_some_and(|(_, owners)| {
+            let processes = owners
                 .iter()
-                .filter_map(|holder| life_of(Object::Client(client), *holder));
-            lives.into_iter().any(|life| life.node == node)
+                .filter_map(|owner| owning_process(Object::Client(client), *owner));
+            processes.into_iter().any(|process| process.node == node)
         });
-        was_told
-            || self.unanswered.iter().any(|operation| {
-                operation.life.node == node
+        is_acknowledged_owner
+            || self.unacknowledged.iter().any(|operation| {
+                operation.process.node == node
                     && matches!(operation.action, Action::Claim { client: claimed, .. } if claimed == client)
             })
     }
 
-    /// Whether the object had this value already, which it can have but once.
-    fn is_over(&self, object: Object, value: u64, last: u64) -> bool {
+    /// Whether `value` was set before `last_revision`. Settings and retained messages take each
+    /// value only once, so it cannot reappear.
+    fn was_overwritten(&self, object: Object, value: u64, last_revision: u64) -> bool {
         matches!(object, Object::Setting(_) | Object::Retained(_))
-            && self.journal.was_set_before(object, value, last)
+            && self.journal.was_set_before(object, value, last_revision)
     }
 }
 
-fn nothing(object: Object) -> Answer {
+fn empty_value(object: Object) -> Response {
     match object {
-        Object::Client(_) => Answer::Holder(None),
-        Object::Setting(_) | Object::Retained(_) | Object::Route(..) => Answer::Value(None),
+        Object::Client(_) => Response::Owner(None),
+        Object::Setting(_) | Object::Retained(_) | Object::Route(..) => Response::Value(None),
     }
 }
 
-/// The life that holds the object, if it belongs to one.
-fn life_of(object: Object, value: Answer) -> Option<Life> {
+/// Returns the incarnation that owns a route or client ID.
+fn owning_process(object: Object, value: Response) -> Option<NodeIncarnation> {
     match (object, value) {
-        (Object::Route(_, node), Answer::Value(Some(incarnation))) => {
-            Some(Life { node, incarnation })
+        (Object::Route(_, node), Response::Value(Some(incarnation))) => {
+            Some(NodeIncarnation { node, incarnation })
         }
-        (_, Answer::Holder(holding)) => holding.map(|holding| holding.life),
+        (_, Response::Owner(owner)) => owner.map(|owner| owner.owner),
         _ => None,
     }
 }
@@ -185,8 +210,8 @@ mod tests {
     use quorate_model::state::change::Change;
 
     use super::*;
-    use crate::event::Step;
-    use crate::names;
+    use crate::event::StateSummary;
+    use crate::object_names;
 
     const SETTING: Object = Object::Setting(0);
     const ROUTE: Object = Object::Route(0, 1);
@@ -196,35 +221,35 @@ mod tests {
         expected: None,
     };
 
-    const fn life(node: u64, incarnation: u64) -> Life {
-        Life { node, incarnation }
+    const fn process(node: u64, incarnation: u64) -> NodeIncarnation {
+        NodeIncarnation { node, incarnation }
     }
 
-    const FIRST: Life = life(1, 1);
-    const SECOND: Life = life(1, 2);
-    const OTHER: Life = life(2, 1);
+    const NODE_1: NodeIncarnation = process(1, 1);
+    const NODE_1_RESTARTED: NodeIncarnation = process(1, 2);
+    const NODE_2: NodeIncarnation = process(2, 1);
 
-    /// Who asked, what for, and what it was told, if anything.
-    type Asked = (Life, Action, Option<(u64, Answer)>);
+    /// The issuing process, the action and, if acknowledged, its revision and response.
+    type TestOperation = (NodeIncarnation, Action, Option<(u64, Response)>);
 
-    fn allows(operations: &[Asked], object: Object, value: Answer) -> bool {
-        allows_after(&Journal::default(), operations, object, value)
+    fn allows(operations: &[TestOperation], object: Object, value: Response) -> bool {
+        allows_with_journal(&Journal::default(), operations, object, value)
     }
 
-    fn allows_after(
+    fn allows_with_journal(
         journal: &Journal,
-        operations: &[Asked],
+        operations: &[TestOperation],
         object: Object,
-        value: Answer,
+        value: Response,
     ) -> bool {
         let mut history = History::default();
-        for (life, action, answer) in operations.iter().copied() {
-            let id = history.invoke(life, 0, action);
-            let outcome = answer.map_or(Outcome::Unknown { at: 1 }, |(revision, answer)| {
-                Outcome::Answered {
+        for (process, action, response) in operations.iter().copied() {
+            let id = history.invoke(process, 0, action);
+            let outcome = response.map_or(Outcome::Unknown { at: 1 }, |(revision, response)| {
+                Outcome::Acknowledged {
                     at: 1,
                     revision,
-                    answer,
+                    response,
                 }
             });
             history.complete(id, outcome);
@@ -232,131 +257,137 @@ mod tests {
         Replay::new(&history, journal).allows(object, value)
     }
 
-    /// The revisions at which the setting was set, and what to.
+    /// Builds a journal from `(revision, value)` writes to the setting.
     fn journal(writes: &[(u64, u64)]) -> Journal {
         let mut journal = Journal::default();
         for (revision, value) in writes {
             let set = Change::SettingSet {
-                key: names::setting(0),
+                key: object_names::setting_key(0),
                 value: value.to_string(),
             };
-            journal.record(&Step {
+            journal.record(&StateSummary {
                 revision: *revision,
-                chain: 0,
-                digest: 0,
-                view: 0,
+                chain_hash: 0,
+                state_digest: 0,
+                view_digest: 0,
                 changes: vec![set],
                 outcomes: Vec::new(),
-                holders: Vec::new(),
+                owners: Vec::new(),
             });
         }
         journal
     }
 
-    fn done(revision: u64) -> Option<(u64, Answer)> {
-        Some((revision, Answer::Done))
+    fn done(revision: u64) -> Option<(u64, Response)> {
+        Some((revision, Response::Done))
     }
 
-    fn held(life: Life, epoch: u64) -> Answer {
-        Answer::Holder(Some(Holding { life, epoch }))
+    fn owned_by(process: NodeIncarnation, epoch: u64) -> Response {
+        Response::Owner(Some(Ownership {
+            owner: process,
+            epoch,
+        }))
     }
 
     #[test]
-    fn the_last_acknowledged_write_stays() {
+    fn last_acknowledged_write_wins() {
         let writes = [
-            (FIRST, Action::Write(SETTING, Some(8)), done(8)),
-            (FIRST, Action::Write(SETTING, Some(7)), done(7)),
+            (NODE_1, Action::Write(SETTING, Some(8)), done(8)),
+            (NODE_1, Action::Write(SETTING, Some(7)), done(7)),
         ];
-        assert!(allows(&writes, SETTING, Answer::Value(Some(8))));
-        assert!(!allows(&writes, SETTING, Answer::Value(Some(7))));
-        assert!(!allows(&writes, SETTING, Answer::Value(None)));
+        assert!(allows(&writes, SETTING, Response::Value(Some(8))));
+        assert!(!allows(&writes, SETTING, Response::Value(Some(7))));
+        assert!(!allows(&writes, SETTING, Response::Value(None)));
     }
 
     #[test]
-    fn an_acknowledged_removal_stays() {
+    fn acknowledged_removal_is_final() {
         let writes = [
-            (FIRST, Action::Write(ROUTE, Some(1)), done(3)),
-            (FIRST, Action::Write(ROUTE, None), done(4)),
+            (NODE_1, Action::Write(ROUTE, Some(1)), done(3)),
+            (NODE_1, Action::Write(ROUTE, None), done(4)),
         ];
-        assert!(allows(&writes, ROUTE, Answer::Value(None)));
-        assert!(!allows(&writes, ROUTE, Answer::Value(Some(1))));
+        assert!(allows(&writes, ROUTE, Response::Value(None)));
+        assert!(!allows(&writes, ROUTE, Response::Value(Some(1))));
     }
 
     #[test]
-    fn an_unanswered_write_may_come_last() {
+    fn unacknowledged_write_may_be_last() {
         let writes = [
-            (FIRST, Action::Write(SETTING, Some(8)), done(8)),
-            (FIRST, Action::Write(SETTING, Some(9)), None),
+            (NODE_1, Action::Write(SETTING, Some(8)), done(8)),
+            (NODE_1, Action::Write(SETTING, Some(9)), None),
         ];
         for value in [8, 9] {
-            assert!(allows(&writes, SETTING, Answer::Value(Some(value))));
+            assert!(allows(&writes, SETTING, Response::Value(Some(value))));
         }
-        assert!(!allows(&writes, SETTING, Answer::Value(None)));
+        assert!(!allows(&writes, SETTING, Response::Value(None)));
     }
 
     #[test]
-    fn an_unanswered_write_of_an_earlier_entry_is_over() {
+    fn unacknowledged_write_applied_earlier_cannot_be_last() {
         let writes = [
-            (FIRST, Action::Write(SETTING, Some(8)), done(8)),
-            (FIRST, Action::Write(SETTING, Some(9)), None),
+            (NODE_1, Action::Write(SETTING, Some(8)), done(8)),
+            (NODE_1, Action::Write(SETTING, Some(9)), None),
         ];
-        let left = Answer::Value(Some(9));
+        let final_value = Response::Value(Some(9));
         for (revision, is_allowed) in [(7, false), (8, true), (9, true)] {
             let journal = journal(&[(revision, 9)]);
-            assert_eq!(allows_after(&journal, &writes, SETTING, left), is_allowed);
+            assert_eq!(
+                allows_with_journal(&journal, &writes, SETTING, final_value),
+                is_allowed
+            );
         }
     }
 
     #[test]
-    fn a_released_claim_is_free() {
+    fn released_client_id_has_no_owner() {
         let release = Action::Release {
             client: 0,
             epoch: 5,
         };
-        let claim = (FIRST, CLAIM, Some((5, Answer::Claimed(5))));
-        assert!(allows(&[claim], CLIENT, held(FIRST, 5)));
-        assert!(!allows(&[claim], CLIENT, Answer::Holder(None)));
-        let claims = [claim, (FIRST, release, done(6))];
-        assert!(allows(&claims, CLIENT, Answer::Holder(None)));
-        assert!(!allows(&claims, CLIENT, held(FIRST, 5)));
-        let claims = [claim, (FIRST, release, done(6)), (FIRST, CLAIM, None)];
-        assert!(allows(&claims, CLIENT, held(FIRST, 9)));
-        assert!(!allows(&claims, CLIENT, held(FIRST, 5)));
+        let claim = (NODE_1, CLAIM, Some((5, Response::Claimed(5))));
+        assert!(allows(&[claim], CLIENT, owned_by(NODE_1, 5)));
+        assert!(!allows(&[claim], CLIENT, Response::Owner(None)));
+        let claims = [claim, (NODE_1, release, done(6))];
+        assert!(allows(&claims, CLIENT, Response::Owner(None)));
+        assert!(!allows(&claims, CLIENT, owned_by(NODE_1, 5)));
+        let claims = [claim, (NODE_1, release, done(6)), (NODE_1, CLAIM, None)];
+        assert!(allows(&claims, CLIENT, owned_by(NODE_1, 9)));
+        assert!(!allows(&claims, CLIENT, owned_by(NODE_1, 5)));
     }
 
     #[test]
-    fn a_new_life_holds_nothing_of_the_old() {
+    fn new_incarnation_expires_routes_and_claims() {
         let operations = [
-            (FIRST, Action::Write(ROUTE, Some(1)), done(3)),
-            (FIRST, CLAIM, Some((4, Answer::Claimed(4)))),
-            (SECOND, Action::Announce, done(5)),
+            (NODE_1, Action::Write(ROUTE, Some(1)), done(3)),
+            (NODE_1, CLAIM, Some((4, Response::Claimed(4)))),
+            (NODE_1_RESTARTED, Action::MemberUp, done(5)),
         ];
-        assert!(allows(&operations, ROUTE, Answer::Value(None)));
-        assert!(!allows(&operations, ROUTE, Answer::Value(Some(1))));
-        assert!(allows(&operations, CLIENT, Answer::Holder(None)));
-        assert!(!allows(&operations, CLIENT, held(FIRST, 4)));
+        assert!(allows(&operations, ROUTE, Response::Value(None)));
+        assert!(!allows(&operations, ROUTE, Response::Value(Some(1))));
+        assert!(allows(&operations, CLIENT, Response::Owner(None)));
+        assert!(!allows(&operations, CLIENT, owned_by(NODE_1, 4)));
     }
 
     #[test]
-    fn an_unanswered_claim_may_end_with_its_life() {
-        let taken = Action::Claim {
+    fn unacknowledged_claim_may_expire_with_its_incarnation() {
+        let takeover = Action::Claim {
             client: 0,
             expected: Some(4),
         };
         let claims = [
-            (FIRST, CLAIM, Some((4, Answer::Claimed(4)))),
-            (OTHER, taken, None),
+            (NODE_1, CLAIM, Some((4, Response::Claimed(4)))),
+            (NODE_2, takeover, None),
         ];
-        assert!(!allows(&claims, CLIENT, Answer::Holder(None)));
-        let new_life = (life(2, 2), Action::Announce, done(5));
-        let ended = [claims[0], claims[1], new_life];
-        assert!(allows(&ended, CLIENT, Answer::Holder(None)));
-        assert!(allows(&ended, CLIENT, held(FIRST, 4)));
-        assert!(!allows(&ended, CLIENT, held(OTHER, 6)));
+        assert!(!allows(&claims, CLIENT, Response::Owner(None)));
+        let restart = (process(2, 2), Action::MemberUp, done(5));
+        let with_restart = [claims[0], claims[1], restart];
+        assert!(allows(&with_restart, CLIENT, Response::Owner(None)));
+        assert!(allows(&with_restart, CLIENT, owned_by(NODE_1, 4)));
+        assert!(!allows(&with_restart, CLIENT, owned_by(NODE_2, 6)));
         assert!(!allows(
-            &[claims[0], new_life],
+            &[claims[0], restart],
             CLIENT,
-            Answer::Holder(None)
+            Response::Owner(None)
         ));
     }
 }

@@ -1,53 +1,57 @@
-//! The first check: every reply carries the revision it was made at.
+//! A fast consistency check based on the revision (Raft log index) that every response carries.
 //!
-//! Reads must equal the replay of the journal at their revision, and revisions
-//! must grow with real time: what begins after another operation ended is
-//! placed behind it.
+//! Each read must return the committed value at its revision. Revisions must also respect real
+//! time: an operation that starts after another has completed must not be ordered before it.
 
-use crate::history::{Action, Answer, History, Object, Operation};
+use crate::history::{Action, History, Object, Operation, Response};
 use crate::journal::Journal;
 
 pub fn check(history: &History, journal: &Journal) -> Result<(), String> {
     for operation in history.operations() {
-        reads_the_replay(operation, journal)?;
+        check_read_value(operation, journal)?;
     }
-    follows_real_time(history)
+    check_real_time_order(history)
 }
 
-fn reads_the_replay(operation: &Operation, journal: &Journal) -> Result<(), String> {
+fn check_read_value(operation: &Operation, journal: &Journal) -> Result<(), String> {
     let (Action::Read(object) | Action::ReadStale(object)) = operation.action else {
         return Ok(());
     };
-    let Some((_, revision, answer)) = operation.answered() else {
+    let Some((_, revision, response)) = operation.acknowledged() else {
         return Ok(());
     };
     let expected = match object {
-        Object::Client(client) => Answer::Holder(journal.holder_at(client, revision)),
+        Object::Client(client) => Response::Owner(journal.owner_at(client, revision)),
         Object::Setting(_) | Object::Retained(_) | Object::Route(..) => {
-            Answer::Value(journal.value_at(object, revision))
+            Response::Value(journal.value_at(object, revision))
         }
     };
-    if answer == expected {
+    if response == expected {
         return Ok(());
     }
     Err(format!("{operation:?} should have read {expected:?}"))
 }
 
-fn follows_real_time(history: &History) -> Result<(), String> {
-    let mut ended: Vec<(u64, &Operation)> = history
+fn check_real_time_order(history: &History) -> Result<(), String> {
+    let mut by_completion: Vec<(u64, &Operation)> = history
         .operations()
         .iter()
         .filter(|operation| !matches!(operation.action, Action::ReadStale(_)))
-        .filter_map(|operation| Some((operation.answered()?.0, operation)))
+        .filter_map(|operation| Some((operation.acknowledged()?.0, operation)))
         .collect();
-    let mut begun: Vec<&Operation> = ended.iter().map(|(_, operation)| *operation).collect();
-    ended.sort_by_key(|(at, _)| *at);
-    begun.sort_by_key(|operation| operation.invoked);
+    let mut by_invocation: Vec<&Operation> = by_completion
+        .iter()
+        .map(|(_, operation)| *operation)
+        .collect();
+    by_completion.sort_by_key(|(completed_at, _)| *completed_at);
+    by_invocation.sort_by_key(|operation| operation.invoked_at);
 
-    let mut ended = ended.into_iter().peekable();
+    let mut by_completion = by_completion.into_iter().peekable();
     let mut highest: Option<(u64, &Operation)> = None;
-    for operation in begun {
-        while let Some((_, earlier)) = ended.next_if(|(at, _)| *at < operation.invoked) {
+    for operation in by_invocation {
+        while let Some((_, earlier)) =
+            by_completion.next_if(|(completed_at, _)| *completed_at < operation.invoked_at)
+        {
             let revision = revision_of(earlier);
             if highest.is_none_or(|(highest, _)| revision > highest) {
                 highest = Some((revision, earlier));
@@ -56,11 +60,12 @@ fn follows_real_time(history: &History) -> Result<(), String> {
         let Some((revision, earlier)) = highest else {
             continue;
         };
-        // A write makes an entry of its own, behind everything it followed.
-        let lowest = revision + u64::from(!operation.is_read());
-        if revision_of(operation) < lowest {
+        // A write needs a new entry, so its revision must be strictly greater.
+        let min_revision = revision + u64::from(!operation.is_read());
+        if revision_of(operation) < min_revision {
             return Err(format!(
-                "{operation:?} began after {earlier:?} had ended, at revision {lowest} or later"
+                "{operation:?} started after {earlier:?} had completed, \
+                 so its revision must be at least {min_revision}"
             ));
         }
     }
@@ -68,7 +73,9 @@ fn follows_real_time(history: &History) -> Result<(), String> {
 }
 
 fn revision_of(operation: &Operation) -> u64 {
-    operation.answered().map_or(0, |(_, revision, _)| revision)
+    operation
+        .acknowledged()
+        .map_or(0, |(_, revision, _)| revision)
 }
 
 #[cfg(test)]
@@ -76,74 +83,81 @@ mod tests {
     use quorate_model::state::change::Change;
 
     use super::*;
-    use crate::event::Step;
+    use crate::event::StateSummary;
     use crate::history::Outcome;
-    use quorate_checkers::linearizable::claims::Life;
+    use quorate_checkers::linearizable::claims::NodeIncarnation;
 
-    const LIFE: Life = Life {
+    const PROCESS: NodeIncarnation = NodeIncarnation {
         node: 1,
         incarnation: 1,
     };
     const OBJECT: Object = Object::Setting(0);
 
-    /// Revisions 1 and 2 set the values 1 and 2.
+    /// Returns a journal in which revisions 1 and 2 set the values 1 and 2.
     fn journal() -> Journal {
         let mut journal = Journal::default();
         for revision in 1..=2 {
-            journal.record(&Step {
+            journal.record(&StateSummary {
                 revision,
-                chain: 0,
-                digest: 0,
-                view: 0,
+                chain_hash: 0,
+                state_digest: 0,
+                view_digest: 0,
                 changes: vec![Change::SettingSet {
-                    key: crate::names::setting(0),
+                    key: crate::object_names::setting_key(0),
                     value: revision.to_string(),
                 }],
                 outcomes: Vec::new(),
-                holders: Vec::new(),
+                owners: Vec::new(),
             });
         }
         journal
     }
 
-    fn history(operations: &[(u64, u64, Action, u64, Answer)]) -> History {
+    /// Builds a history from `(invoked_at, completed_at, action, revision, response)` tuples.
+    fn history(operations: &[(u64, u64, Action, u64, Response)]) -> History {
         let mut history = History::default();
-        for (invoked, at, action, revision, answer) in operations.iter().copied() {
-            let id = history.invoke(LIFE, invoked, action);
-            let outcome = Outcome::Answered {
-                at,
+        for (invoked_at, completed_at, action, revision, response) in operations.iter().copied() {
+            let id = history.invoke(PROCESS, invoked_at, action);
+            let outcome = Outcome::Acknowledged {
+                at: completed_at,
                 revision,
-                answer,
+                response,
             };
             history.complete(id, outcome);
         }
         history
     }
 
-    fn write(invoked: u64, value: u64) -> (u64, u64, Action, u64, Answer) {
+    fn write(invoked_at: u64, value: u64) -> (u64, u64, Action, u64, Response) {
         let action = Action::Write(OBJECT, Some(value));
-        (invoked, invoked + 1, action, value, Answer::Done)
+        (invoked_at, invoked_at + 1, action, value, Response::Done)
     }
 
-    fn read(invoked: u64, revision: u64, value: u64) -> (u64, u64, Action, u64, Answer) {
-        let answer = Answer::Value(Some(value));
-        (invoked, invoked + 1, Action::Read(OBJECT), revision, answer)
+    fn read(invoked_at: u64, revision: u64, value: u64) -> (u64, u64, Action, u64, Response) {
+        let response = Response::Value(Some(value));
+        (
+            invoked_at,
+            invoked_at + 1,
+            Action::Read(OBJECT),
+            revision,
+            response,
+        )
     }
 
     #[test]
-    fn good_histories_pass() {
+    fn valid_history_passes() {
         let good = history(&[write(0, 1), read(2, 1, 1), write(4, 2), read(4, 1, 1)]);
         assert_eq!(check(&good, &journal()), Ok(()));
     }
 
     #[test]
-    fn a_read_of_something_else_than_the_replay_is_refused() {
+    fn read_of_wrong_value_is_rejected() {
         let wrong = history(&[read(0, 1, 2)]);
         assert!(check(&wrong, &journal()).is_err());
     }
 
     #[test]
-    fn revisions_against_real_time_are_refused() {
+    fn revisions_violating_real_time_order_are_rejected() {
         let stale_read = history(&[write(0, 1), write(2, 2), read(4, 1, 1)]);
         let unordered_writes = history(&[write(0, 2), write(2, 1)]);
         let shared_revision = history(&[write(0, 1), write(2, 1)]);

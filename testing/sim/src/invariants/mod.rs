@@ -1,80 +1,85 @@
-//! What must hold in every run, one file each. Some look at every event while
-//! the cluster runs, some at the whole record at the end.
+//! The invariants of the Raft scenario, one per submodule. Each checks events as they happen, the
+//! complete record at the end of the run, or both.
 
-mod applied_in_order;
-mod applied_once;
-mod digests_equal;
-mod linearizable;
-mod logs_match;
-mod nothing_lost;
-mod one_leader_a_term;
-mod progress;
-mod stops_with_its_disk;
+mod apply_order;
+mod at_most_once;
+mod durability;
+mod election_safety;
+mod fail_stop;
+mod linearizability;
+mod liveness;
+mod log_matching;
+mod state_machine_safety;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
-pub use progress::BOUND;
+pub use liveness::RECOVERY_TIMEOUT;
 
 use crate::event::Event;
-use crate::history::{Answer, History, Object};
+use crate::history::{History, Object, Response};
 use crate::journal::Journal;
 
+/// A property that must hold in every run. An `Err` describes the violation.
 pub trait Invariant: Debug + Send {
     fn name(&self) -> &'static str;
 
+    /// Checks one event as it happens.
     fn observe(&mut self, event: &Event) -> Result<(), String> {
         let _ = event;
         Ok(())
     }
 
-    fn conclude(&mut self, record: &Record<'_>) -> Result<(), String> {
+    /// Checks the complete run after it has ended.
+    fn check_final(&mut self, record: &RunRecord<'_>) -> Result<(), String> {
         let _ = record;
         Ok(())
     }
 }
 
-/// A whole run.
+/// Everything recorded about a finished run.
 #[derive(Debug)]
-pub struct Record<'a> {
+pub struct RunRecord<'a> {
     pub history: &'a History,
     pub journal: &'a Journal,
-    /// How each running core ends.
-    pub finals: &'a [Final],
-    /// How long after the last fault every node served again, if they did.
+    /// The final state of each running core.
+    pub final_states: &'a [FinalState],
+    /// Time from the end of the faults to full recovery; `None` if the cluster did not recover.
     pub recovery: Option<Duration>,
 }
 
-/// What one core holds at the end.
+/// The state of one core at the end of a run.
 #[derive(Debug)]
-pub struct Final {
+pub struct FinalState {
     pub node: u64,
     pub revision: u64,
-    /// Every object that any client named.
-    pub values: BTreeMap<Object, Answer>,
-    /// The part of the log that is not purged, as it lies on the disk, by key.
+    /// The value of every object that a client operation referred to.
+    pub values: BTreeMap<Object, Response>,
+    /// The unpurged Raft log, as raw key-value rows from the disk.
     pub log: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl Record<'_> {
-    /// The nodes with their last revisions.
+impl RunRecord<'_> {
+    /// Returns the `(node, revision)` of each final state.
     pub fn revisions(&self) -> Vec<(u64, u64)> {
-        let finals = self.finals.iter();
-        finals.map(|end| (end.node, end.revision)).collect()
+        let final_states = self.final_states.iter();
+        final_states
+            .map(|state| (state.node, state.revision))
+            .collect()
     }
 }
 
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
-        Box::new(one_leader_a_term::OneLeaderATerm::default()),
-        Box::new(applied_in_order::AppliedInOrder::default()),
-        Box::new(logs_match::LogsMatch::default()),
-        Box::new(digests_equal::DigestsEqual::default()),
-        Box::new(applied_once::AppliedOnce::default()),
-        Box::new(nothing_lost::NothingLost),
-        Box::new(linearizable::Linearizable),
-        Box::new(stops_with_its_disk::StopsWithItsDisk::default()),
-        Box::new(progress::Progress),
+        Box::new(election_safety::ElectionSafety::default()),
+        Box::new(apply_order::ApplyOrder::default()),
+        Box::new(log_matching::LogMatching::default()),
+        Box::new(state_machine_safety::StateMachineSafety::default()),
+        Box::new(at_most_once::AtMostOnceApply::default()),
+        Box::new(durability::Durability),
+        Box::new(linearizability::Linearizability),
+        Box::new(fail_stop::FailStop::default()),
+        Box::new(liveness::Liveness),
     ]
 }

@@ -1,5 +1,8 @@
-//! Runs one mesh plan: waits until all nodes serve, steps the simulation with the clients,
-//! applies faults, and waits for the end of it all.
+//! Driver of the full-cluster simulation: executes one plan.
+//!
+//! A run waits until all nodes serve, applies the planned load and faults, and heals the faults.
+//! Once the cluster has settled (all nodes and clients are healthy and idle), it publishes a final
+//! round of messages and reads back the retained messages. The oracle checks invariants throughout.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,69 +16,72 @@ use crate::clock::EPOCH;
 use crate::fault::{Conditions, Fault, FaultKind};
 use crate::mesh::client::{Client, Stage};
 use crate::mesh::convergence;
+use crate::mesh::coverage::MeshCoverage;
 use crate::mesh::event::Observation;
 use crate::mesh::history::Micros;
-use crate::mesh::invariants::{BOUND, Record};
+use crate::mesh::invariants::{RunSummary, SETTLE_TIMEOUT};
 use crate::mesh::machine::{Machine, address};
-use crate::mesh::plan::{ClientPlan, MeshPlan, Wanted};
-use crate::mesh::reach::MeshReach;
+use crate::mesh::plan::{ClientPlan, MeshPlan, SubscriptionPlan};
 use crate::mesh::world::World;
-use crate::oracle::{NOTHING_PANICS, Violation};
+use crate::oracle::{NO_PANICS, Violation};
 use crate::panics;
 use crate::runtime::lock;
 use crate::simulation::{self, TICK};
 use quorate_checkers::rng::Rng;
 use quorate_model::mutant::ActiveMutant;
 
-/// How often it is looked whether everything has settled.
-const WATCH: Duration = Duration::from_millis(50);
-/// What was said last has to have come by then.
-const ECHO: Duration = Duration::from_millis(500);
-/// The same for retained messages: a node may wait in vain for one that came late.
-const LATE_ECHO: Duration = Duration::from_millis(2_500);
+/// Interval between convergence checks and between samples of node state.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Time allowed for the final messages to be delivered.
+const DELIVERY_WAIT: Duration = Duration::from_millis(500);
+/// Time allowed for retained messages to be delivered. Longer than `DELIVERY_WAIT` because a node
+/// may first have to time out waiting for a delayed message.
+const RETAINED_DELIVERY_WAIT: Duration = Duration::from_millis(2_500);
 /// How often a shard leader trims the message log.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What came of one run.
+/// The result of one run.
 #[derive(Debug, Clone, Default)]
 pub struct MeshOutcome {
     pub violation: Option<Violation>,
-    /// Equal for equal plans.
-    pub trace: u64,
-    pub events: u64,
+    /// Hash of all events. Runs of the same plan have the same hash.
+    pub trace_hash: u64,
+    pub event_count: u64,
     pub simulated: Duration,
-    pub settled: Option<Duration>,
-    pub reach: MeshReach,
-    pub story: Vec<String>,
+    /// Time from the end of the faults until the cluster settled; `None` if the run did not finish.
+    pub settle_time: Option<Duration>,
+    pub coverage: MeshCoverage,
+    /// Human-readable events; empty unless requested.
+    pub event_log: Vec<String>,
 }
 
-/// Runs `plan` to its end or to the first broken promise.
-pub fn run(plan: &MeshPlan, planted: ActiveMutant, keeps_story: bool) -> MeshOutcome {
-    let world = Arc::new(World::new(plan.clone(), planted, keeps_story));
+/// Runs `plan` to its end or to the first invariant violation. `mutant` selects a bug to inject.
+pub fn run(plan: &MeshPlan, mutant: ActiveMutant, log_events: bool) -> MeshOutcome {
+    let world = Arc::new(World::new(plan.clone(), mutant, log_events));
     let mut cluster = Cluster::new(Arc::clone(&world));
-    let settled = cluster.run();
-    let clients = cluster.clients.len() as u32;
-    let record = Record {
-        settled,
-        unsettled: cluster.unsettled(),
-        census: cluster.census,
-        faults: cluster.faults(),
+    let settle_time = cluster.run();
+    let client_count = cluster.clients.len() as u32;
+    let summary = RunSummary {
+        settle_time,
+        pending_problems: cluster.pending_problems(),
+        retained_check_at: cluster.retained_check_at,
+        faults: cluster.fault_periods(),
         cores: world.plan.cores,
-        ended: Timestamp::new((EPOCH + cluster.sim.elapsed()).as_millis() as u64),
-        ..convergence::record(&cluster.machines, clients)
+        true_time: Timestamp::new((EPOCH + cluster.sim.elapsed()).as_millis() as u64),
+        ..convergence::final_state(&cluster.machines, client_count)
     };
     let mut oracle = lock(&world.oracle);
     if oracle.violation().is_none() {
-        oracle.conclude(&record);
+        oracle.check_final(&summary);
     }
     MeshOutcome {
         violation: oracle.violation().cloned(),
-        trace: oracle.trace(),
-        events: oracle.events(),
+        trace_hash: oracle.trace_hash(),
+        event_count: oracle.event_count(),
         simulated: cluster.sim.elapsed(),
-        settled,
-        reach: oracle.reach,
-        story: oracle.story().to_vec(),
+        settle_time,
+        coverage: oracle.coverage,
+        event_log: oracle.event_log().to_vec(),
     }
 }
 
@@ -83,15 +89,16 @@ pub(super) struct Cluster {
     pub(super) world: Arc<World>,
     pub(super) sim: turmoil::Sim<'static>,
     pub(super) machines: Vec<Arc<Machine>>,
-    /// Those that serve clients.
-    open: Vec<Arc<Machine>>,
+    /// The machines that accept MQTT clients.
+    broker_machines: Vec<Arc<Machine>>,
     clients: Vec<Client>,
+    /// The faults currently in effect.
     conditions: Conditions,
     rng: Rng,
-    /// When all nodes served.
-    began: Duration,
-    /// When the last clients came.
-    census: Option<Micros>,
+    /// When all nodes first served. Fault times in the plan are relative to this.
+    load_started_at: Duration,
+    /// When the clients that read back the retained messages were added.
+    retained_check_at: Option<Micros>,
 }
 
 impl Cluster {
@@ -99,184 +106,197 @@ impl Cluster {
         let plan = &world.plan;
         let mut rng = Rng::derive(plan.seed, &[204]);
         let mut sim = simulation::build(&mut rng);
-        let serving = plan.serving();
-        let made = plan.machines().into_iter().map(|id| {
+        let serving = plan.serving_machines();
+        let new_machines = plan.machines().into_iter().map(|id| {
             let roles = match (id <= plan.cores, serving.contains(&id)) {
                 (true, true) => Roles::Both,
                 (true, false) => Roles::Core,
                 (false, _) => Roles::Replicant,
             };
-            let processor = plan.measured_changes.map(|_| Arc::default());
-            Arc::new(Machine::new(id, roles, processor))
+            let cpu = plan.benchmark_rate.map(|_| Arc::default());
+            Arc::new(Machine::new(id, roles, cpu))
         });
-        let machines: Vec<Arc<Machine>> = made.collect();
+        let machines: Vec<Arc<Machine>> = new_machines.collect();
         for machine in &machines {
             let (machine, world) = (Arc::clone(machine), Arc::clone(&world));
             sim.host(address(machine.id), move || {
                 Arc::clone(&machine).run(Arc::clone(&world))
             });
         }
-        let open = machines.iter().filter(|it| serving.contains(&it.id));
-        let open: Vec<Arc<Machine>> = open.cloned().collect();
+        let broker_machines = machines
+            .iter()
+            .filter(|machine| serving.contains(&machine.id));
+        let broker_machines: Vec<Arc<Machine>> = broker_machines.cloned().collect();
         let clients = plan.clients.iter().cloned();
-        let clients = clients.map(|plan| Client::new(plan, Arc::clone(&world), open.clone()));
+        let clients =
+            clients.map(|plan| Client::new(plan, Arc::clone(&world), broker_machines.clone()));
         Self {
             clients: clients.collect(),
-            open,
+            broker_machines,
             world,
             sim,
             machines,
             conditions: Conditions::default(),
             rng,
-            began: Duration::ZERO,
-            census: None,
+            load_started_at: Duration::ZERO,
+            retained_check_at: None,
         }
     }
 
-    /// How long it took to settle after the faults, if it came in time.
+    /// Runs all stages and returns how long the cluster took to settle after the faults. Returns
+    /// `None` on a timeout or an invariant violation.
     fn run(&mut self) -> Option<Duration> {
-        self.wait_until(|cluster| convergence::unsettled(&cluster.machines).is_empty())?;
-        self.began = self.sim.elapsed();
-        self.tell(String::from("all nodes serve"));
-        let load = Duration::from_millis(self.world.plan.load_ms);
-        while self.sim.elapsed() < self.began + load {
+        self.wait_until(|cluster| convergence::pending_problems(&cluster.machines).is_empty())?;
+        self.load_started_at = self.sim.elapsed();
+        self.log(String::from("all nodes serve"));
+        let load_duration = Duration::from_millis(self.world.plan.load_ms);
+        while self.sim.elapsed() < self.load_started_at + load_duration {
             self.apply_faults();
             self.step(Some(Stage::Load))?;
         }
-        self.change_to(Conditions::default());
-        self.tell(String::from("the faults are over"));
+        self.set_conditions(Conditions::default());
+        self.log(String::from("the faults are over"));
         self.world.end_load();
-        let over = self.sim.elapsed();
-        self.wait_with(Stage::Rest, |cluster| cluster.unsettled().is_empty())?;
-        let settled = self.sim.elapsed();
-        self.tell(String::from("everything has settled"));
-        lock(&self.world.oracle).settle();
-        self.wait_with(Stage::LastWords, |cluster| {
-            cluster.clients.iter().all(Client::has_said_last)
+        let faults_ended_at = self.sim.elapsed();
+        self.wait_in_stage(Stage::Idle, |cluster| cluster.pending_problems().is_empty())?;
+        let settled_at = self.sim.elapsed();
+        self.log(String::from("everything has settled"));
+        lock(&self.world.oracle).mark_settled();
+        self.wait_in_stage(Stage::FinalPublish, |cluster| {
+            cluster.clients.iter().all(Client::is_final_publish_done)
         })?;
-        self.listen_for(ECHO)?;
-        self.take_census();
-        self.wait_with(Stage::Rest, |cluster| cluster.unsettled().is_empty())?;
-        self.listen_for(LATE_ECHO)?;
+        self.run_idle_for(DELIVERY_WAIT)?;
+        self.add_retained_readers();
+        self.wait_in_stage(Stage::Idle, |cluster| cluster.pending_problems().is_empty())?;
+        self.run_idle_for(RETAINED_DELIVERY_WAIT)?;
         // The last cursor commit may have just missed a retention pass.
         let next_pass = self.sim.elapsed() + RETENTION_INTERVAL;
-        while self.sim.elapsed() < next_pass && !convergence::needless(&self.machines).is_empty() {
-            self.listen_for(WATCH)?;
+        while self.sim.elapsed() < next_pass
+            && !convergence::untrimmed_shards(&self.machines).is_empty()
+        {
+            self.run_idle_for(CHECK_INTERVAL)?;
         }
-        Some(settled.saturating_sub(over))
+        Some(settled_at.saturating_sub(faults_ended_at))
     }
 
-    fn faults(&self) -> Vec<(Range<Micros>, FaultKind)> {
-        let micros = |ms| self.began.as_micros() as u64 + ms * 1_000;
+    /// The planned faults, with their periods in absolute simulated time.
+    fn fault_periods(&self) -> Vec<(Range<Micros>, FaultKind)> {
+        let to_absolute = |ms| self.load_started_at.as_micros() as u64 + ms * 1_000;
         let faults = self.world.plan.faults.iter();
         let faults = faults.map(|fault| {
             (
-                micros(fault.from_ms)..micros(fault.to_ms),
+                to_absolute(fault.from_ms)..to_absolute(fault.to_ms),
                 fault.kind.clone(),
             )
         });
         faults.collect()
     }
 
-    fn listen_for(&mut self, echo: Duration) -> Option<()> {
-        let end = self.sim.elapsed() + echo;
+    fn run_idle_for(&mut self, duration: Duration) -> Option<()> {
+        let end = self.sim.elapsed() + duration;
         while self.sim.elapsed() < end {
-            self.step(Some(Stage::Rest))?;
+            self.step(Some(Stage::Idle))?;
         }
         Some(())
     }
 
-    /// A client comes to each node and asks for all that is retained.
-    fn take_census(&mut self) {
-        self.census = Some(self.sim.elapsed().as_micros() as u64);
-        let serving = self.world.plan.serving();
-        for home in serving {
-            let mut plan = ClientPlan::new(self.clients.len() as u32 + 1, home);
-            plan.wanted.push(Wanted {
+    /// Adds one client per broker that subscribes to all retained topics.
+    fn add_retained_readers(&mut self) {
+        self.retained_check_at = Some(self.sim.elapsed().as_micros() as u64);
+        let serving = self.world.plan.serving_machines();
+        for machine_id in serving {
+            let mut plan = ClientPlan::new(self.clients.len() as u32 + 1, machine_id);
+            plan.subscriptions.push(SubscriptionPlan {
                 filter: String::from("r/#"),
                 qos: QoS::ExactlyOnce,
             });
-            let client = Client::new(plan, Arc::clone(&self.world), self.open.clone());
+            let client = Client::new(plan, Arc::clone(&self.world), self.broker_machines.clone());
             self.clients.push(client);
         }
     }
 
-    pub(super) fn wait_until(&mut self, is_so: impl Fn(&Self) -> bool) -> Option<()> {
-        self.wait(None, is_so)
+    pub(super) fn wait_until(&mut self, condition: impl Fn(&Self) -> bool) -> Option<()> {
+        self.wait(None, condition)
     }
 
-    fn wait_with(&mut self, stage: Stage, is_so: impl Fn(&Self) -> bool) -> Option<()> {
-        self.wait(Some(stage), is_so)
+    fn wait_in_stage(&mut self, stage: Stage, condition: impl Fn(&Self) -> bool) -> Option<()> {
+        self.wait(Some(stage), condition)
     }
 
-    /// None if that does not come within the bound.
-    fn wait(&mut self, stage: Option<Stage>, is_so: impl Fn(&Self) -> bool) -> Option<()> {
-        let until = self.sim.elapsed() + BOUND;
-        while self.sim.elapsed() <= until {
+    /// Steps the simulation until `condition` holds. Returns `None` after `SETTLE_TIMEOUT` or on an
+    /// invariant violation.
+    fn wait(&mut self, stage: Option<Stage>, condition: impl Fn(&Self) -> bool) -> Option<()> {
+        let deadline = self.sim.elapsed() + SETTLE_TIMEOUT;
+        while self.sim.elapsed() <= deadline {
             self.step(stage)?;
-            if self.is_time_to_watch() && is_so(self) {
+            if self.is_check_due() && condition(self) {
                 return Some(());
             }
         }
         None
     }
 
-    fn unsettled(&self) -> Vec<String> {
-        let mut unsettled = convergence::unsettled(&self.machines);
+    /// Describes every node and client that has not settled yet.
+    fn pending_problems(&self) -> Vec<String> {
+        let mut problems = convergence::pending_problems(&self.machines);
         let clients = self.clients.iter().filter(|client| !client.is_settled());
-        unsettled.extend(clients.map(Client::tell));
-        unsettled
+        problems.extend(clients.map(Client::describe));
+        problems
     }
 
-    /// One step of time, of the nodes and then of the clients; none once a promise is
-    /// broken.
+    /// Advances the nodes by one tick, then the clients if `stage` is given. Returns `None` once an
+    /// invariant has been violated.
     pub(super) fn step(&mut self, stage: Option<Stage>) -> Option<()> {
         self.world.set_time(self.sim.elapsed());
-        let stepped = self.sim.step();
+        let step_result = self.sim.step();
         for machine in &self.machines {
-            if let Some(processor) = &machine.processor {
-                processor.pass(TICK, &machine.gate);
+            if let Some(cpu) = &machine.cpu {
+                cpu.advance(TICK, &machine.gate);
             }
         }
-        if let Some(detail) = panics::of_a_task() {
-            self.world.fail(NOTHING_PANICS, detail);
+        if let Some(detail) = panics::first_panic() {
+            self.world.fail(NO_PANICS, detail);
         }
-        if let Err(error) = stepped {
+        if let Err(error) = step_result {
             let detail = format!("a node failed: {error}");
-            self.world.fail("nodes never stop by themselves", detail);
+            self.world.fail("no unexpected node exit", detail);
         }
         self.world.set_time(self.sim.elapsed());
-        if self.is_time_to_watch() && self.world.plan.measured_changes.is_none() {
-            self.watch_members();
+        if self.is_check_due() && self.world.plan.benchmark_rate.is_none() {
+            self.sample_nodes();
         }
         if let Some(stage) = stage {
             let now_ms = self.sim.elapsed().as_millis() as u64;
             for client in &mut self.clients {
-                client.turn(now_ms, stage);
+                client.step(now_ms, stage);
             }
         }
         lock(&self.world.oracle).violation().is_none().then_some(())
     }
 
-    fn is_time_to_watch(&self) -> bool {
+    fn is_check_due(&self) -> bool {
         let now_ms = self.sim.elapsed().as_millis();
-        now_ms.is_multiple_of(WATCH.as_millis())
+        now_ms.is_multiple_of(CHECK_INTERVAL.as_millis())
     }
 
-    fn watch_members(&self) {
+    fn sample_nodes(&self) {
         for machine in &self.machines {
-            let member = machine.member();
-            let seen = member.and_then(|member| convergence::look_at(&member));
-            if let Some(seen) = seen {
-                self.world.observe(machine.id, seen);
+            let handle = machine.node();
+            let observation = handle.and_then(|handle| convergence::sample_node(&handle));
+            if let Some(observation) = observation {
+                self.world.observe(machine.id, observation);
             }
         }
     }
 
     fn apply_faults(&mut self) {
-        let now_ms = self.sim.elapsed().saturating_sub(self.began).as_millis() as u64;
+        let now_ms = self
+            .sim
+            .elapsed()
+            .saturating_sub(self.load_started_at)
+            .as_millis() as u64;
         let step_ms = TICK.as_millis() as u64;
-        let in_force: Vec<Fault> = self
+        let active: Vec<Fault> = self
             .world
             .plan
             .faults
@@ -284,9 +304,10 @@ impl Cluster {
             .filter(|fault| fault.from_ms < now_ms + step_ms && now_ms < fault.to_ms)
             .cloned()
             .collect();
-        for fault in in_force.iter().filter(|fault| now_ms <= fault.from_ms) {
-            let what = fault.kind.to_string();
-            self.world.observe(0, Observation::Fails { what });
+        for fault in active.iter().filter(|fault| now_ms <= fault.from_ms) {
+            let description = fault.kind.to_string();
+            self.world
+                .observe(0, Observation::FaultStarted { description });
             match &fault.kind {
                 FaultKind::PowerLoss(machines) => {
                     machines.iter().for_each(|machine| self.cut_power(*machine));
@@ -295,36 +316,41 @@ impl Cluster {
                 _ => {}
             }
         }
-        let kinds = in_force.iter().map(|fault| &fault.kind);
-        let conditions = Conditions::of(&self.world.plan.machines(), kinds);
-        self.change_to(conditions);
+        let kinds = active.iter().map(|fault| &fault.kind);
+        let conditions = Conditions::from_faults(&self.world.plan.machines(), kinds);
+        self.set_conditions(conditions);
     }
 
     fn cut_power(&mut self, machine: u64) {
         self.crash(machine);
-        let (kept, written) = self.machine(machine).drive.lose_power(&mut self.rng);
+        let (survived, unsynced) = self.machine(machine).drive.lose_power(&mut self.rng);
         self.world
-            .observe(machine, Observation::PowerLost { kept, written });
+            .observe(machine, Observation::PowerLost { survived, unsynced });
     }
 
-    /// Brings the world from the present conditions to others.
-    fn change_to(&mut self, next: Conditions) {
+    /// Applies the difference between the current fault conditions and `next`.
+    fn set_conditions(&mut self, next: Conditions) {
         if next == self.conditions {
             return;
         }
-        let now = std::mem::replace(&mut self.conditions, next.clone());
+        let previous = std::mem::replace(&mut self.conditions, next.clone());
         let paths = |from, to| [(address(from), address(to))];
-        simulation::change_network(&self.sim, &self.world.weather, (&now, &next), paths);
-        for machine in next.paused.difference(&now.paused) {
+        simulation::apply_network_conditions(
+            &self.sim,
+            &self.world.network_faults,
+            (&previous, &next),
+            paths,
+        );
+        for machine in next.paused.difference(&previous.paused) {
             self.machine(*machine).gate.close();
         }
-        for machine in now.paused.difference(&next.paused) {
+        for machine in previous.paused.difference(&next.paused) {
             self.machine(*machine).gate.open();
         }
-        for machine in next.down.difference(&now.down) {
+        for machine in next.down.difference(&previous.down) {
             self.crash(*machine);
         }
-        for machine in now.down.difference(&next.down) {
+        for machine in previous.down.difference(&next.down) {
             self.start(*machine);
         }
     }
@@ -335,7 +361,7 @@ impl Cluster {
         }
         self.world.observe(id, Observation::Crashed);
         let machine = self.machine(id);
-        machine.forget_member();
+        machine.clear_node();
         self.sim.crash(address(id));
         machine.gate.reset();
         if self.conditions.paused.contains(&id) {
@@ -353,8 +379,8 @@ impl Cluster {
         Arc::clone(&self.machines[id as usize - 1])
     }
 
-    fn tell(&self, what: String) {
+    fn log(&self, text: String) {
         self.world.set_time(self.sim.elapsed());
-        self.world.observe(0, Observation::Told { what });
+        self.world.observe(0, Observation::Log { text });
     }
 }

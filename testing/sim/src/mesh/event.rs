@@ -1,5 +1,7 @@
-//! What can be observed of a mesh run, as one stream. Nothing in it depends on random
-//! bytes: digests, which do, are not hashed.
+//! Events that the nodes and clients of the full-cluster simulation report for invariant checking.
+//!
+//! Events are hashed to verify that a seed always produces the same run, so their `Hash` must not
+//! depend on unseeded randomness.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -9,59 +11,64 @@ use quorate_model::retained::QoS;
 
 #[derive(Debug, Clone, Hash)]
 pub struct Event {
-    /// Microseconds.
+    /// Simulated time in microseconds.
     pub at: u64,
-    /// 0 for what concerns no single machine.
+    /// The reporting machine, or 0 for events of clients and of the simulation driver.
     pub machine: u64,
-    pub what: Observation,
+    pub observation: Observation,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Observation {
-    /// A process begins.
-    Started { life: u64 },
-    /// The process was ended from outside.
+    /// A process started; `boot_count` is 1 for the machine's first.
+    Started { boot_count: u64 },
+    /// The process was killed by a fault.
     Crashed,
-    /// How many of the unsynced batches the machine kept.
-    PowerLost { kept: usize, written: usize },
-    /// How far the run is.
-    Told { what: String },
-    /// A fault sets in.
-    Fails { what: String },
-    /// A core applied an entry, or took over a snapshot.
-    Applied(Step),
-    /// A replicant holds the view of that revision.
-    Follows {
+    /// The machine lost power; `survived` of its `unsynced` write batches were preserved.
+    PowerLost { survived: usize, unsynced: usize },
+    /// A progress message from the simulation driver.
+    Log { text: String },
+    /// A planned fault took effect.
+    FaultStarted { description: String },
+    /// A core applied a Raft entry or installed a snapshot.
+    Applied(AppliedState),
+    /// A periodic sample of a replicant's copy of the cluster view.
+    ReplicantView {
         revision: u64,
         digest: ViewDigest,
-        /// How often it had something else than its core, and knew it.
-        misfits: u64,
+        /// How often the replicant has detected that its view differed from its core's.
+        divergences: u64,
     },
-    /// The lives that a core has routes of: machines, and their incarnations.
-    Routes { lives: BTreeSet<(u64, u64)> },
-    /// A client, by its number, did something or was told something.
-    Client { client: u32, deed: Deed },
+    /// A periodic sample of the `(machine, incarnation)` pairs that own routes on a core.
+    RouteOwners { incarnations: BTreeSet<(u64, u64)> },
+    /// An action or observation of the MQTT client with this ID.
+    Client {
+        client: u32,
+        client_event: ClientEvent,
+    },
 }
 
-/// The replicated state of a core after one entry.
+/// A summary of a core's replicated state after it applied an entry or a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Step {
+pub struct AppliedState {
     pub revision: u64,
     pub digest: ViewDigest,
-    /// Those that it has changed.
-    pub lives: Vec<Life>,
+    /// The members that the entry changed, or all members after a snapshot.
+    pub members: Vec<MemberStatus>,
     pub cursors: Vec<Cursor>,
 }
 
-/// How far a session is in a shard of the message log.
+/// A persistent session's read position in one shard of the message log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Cursor {
     pub session: u64,
     pub shard: u8,
+    /// Offset of the next message to consume.
     pub next: u64,
 }
 
-/// States hold random keys, so that it says nothing about another run.
+/// Digest of the cluster view. The state contains random keys, so digests are comparable only
+/// within one run and are excluded from `Hash`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ViewDigest(pub u128);
 
@@ -69,94 +76,103 @@ impl Hash for ViewDigest {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-/// A life of a node, as the cluster knows it.
+/// A node's incarnation and liveness, as recorded in the cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Life {
+pub struct MemberStatus {
     pub machine: u64,
     pub incarnation: u64,
     pub is_up: bool,
 }
 
-impl Life {
-    pub fn of(member: &Member) -> Self {
+impl MemberStatus {
+    pub fn from_member(member: &Member) -> Self {
         Self {
-            machine: machine_of(member),
+            machine: machine_id(member),
             incarnation: member.incarnation.get(),
             is_up: member.is_up(),
         }
     }
 }
 
-/// The machines are numbered in their names.
-fn machine_of(member: &Member) -> u64 {
+/// Parses the machine ID from a node name of the form `node<ID>@<address>`.
+fn machine_id(member: &Member) -> u64 {
     let name = member.name.as_str();
-    let number = name.trim_start_matches("node").split('@').next();
-    let number = number.and_then(|number| number.parse().ok());
-    number.unwrap_or_else(|| panic!("{name} is no simulated node"))
+    let id = name.trim_start_matches("node").split('@').next();
+    let id = id.and_then(|id| id.parse().ok());
+    id.unwrap_or_else(|| panic!("{name} is not the name of a simulated node"))
 }
 
-/// Connections, sessions and messages have numbers that are used once in a run.
+/// Something that an MQTT client did or observed. Connections, sessions and messages are identified
+/// by IDs that are unique within a run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Deed {
-    /// A CONNECT is on its way.
-    Knocks { visit: u32, machine: u64 },
-    /// The CONNACK has come.
-    Enters {
-        visit: u32,
+pub enum ClientEvent {
+    /// The client is sending a CONNECT.
+    ConnectSent { connection: u32, machine: u64 },
+    /// The client received a successful CONNACK.
+    Connected {
+        connection: u32,
         session: u32,
-        /// How long the session outlives its connection, and its node.
+        /// Session expiry interval in seconds; non-zero for a persistent session.
         expiry_s: u32,
     },
-    /// The connection is over.
-    Leaves { visit: u32, why: Leaving },
-    /// The SUBACK has come.
+    /// The connection was closed.
+    Disconnected {
+        connection: u32,
+        reason: CloseReason,
+    },
+    /// The client received a successful SUBACK.
     Subscribed {
         session: u32,
         filter: String,
         qos: QoS,
     },
-    /// An UNSUBSCRIBE is on its way.
-    Unsubscribes { session: u32, filter: String },
-    /// A PUBLISH is on its way, or a will was left with the CONNECT.
-    Publishes(Publication),
-    /// A message that was not acknowledged is sent again.
-    Repeats { message: u32 },
-    /// The PUBACK or PUBREC of a message has come.
-    Acknowledged { message: u32, is_taken: bool },
-    /// Something was granted, or a message out of the log came, on a connection that the client has
-    /// left for another one.
-    ServedLate { visit: u32, what: &'static str },
-    /// Of QoS 2, a message that comes again before its PUBREL is not received again.
-    Received(Receipt),
+    /// The client is sending an UNSUBSCRIBE.
+    UnsubscribeSent { session: u32, filter: String },
+    /// The client is sending a PUBLISH, or registering a will with its CONNECT.
+    Published(Publication),
+    /// The client sent an unacknowledged message again after reconnecting.
+    Retransmitted { message_id: u32 },
+    /// The client received a PUBACK or PUBREC; `is_accepted` is false for an error reason code.
+    Acknowledged { message_id: u32, is_accepted: bool },
+    /// A successful PUBACK, or a QoS 1 or 2 message for a persistent session, arrived on a
+    /// connection that the client has already replaced with a newer one.
+    ServedOnOldConnection {
+        connection: u32,
+        packet_type: &'static str,
+    },
+    /// The client received a message. A QoS 2 retransmission before the PUBREL is not reported.
+    Received(Delivery),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Leaving {
-    /// The client said goodbye.
-    Parted,
-    /// The client closed the connection without a word.
-    Broken,
-    /// The broker ended it, with that reason or none.
-    Ended(Option<u8>),
+pub enum CloseReason {
+    /// The client sent a DISCONNECT.
+    Graceful,
+    /// The client closed the socket without a DISCONNECT.
+    Abrupt,
+    /// The broker closed the connection, with this reason code if it sent one.
+    ByBroker(Option<u8>),
 }
 
+/// A message as published. Its ID is also its payload.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Publication {
-    pub message: u32,
-    pub visit: u32,
+    pub message_id: u32,
+    pub connection: u32,
     pub topic: String,
     pub qos: QoS,
     pub is_retained: bool,
     pub is_will: bool,
 }
 
+/// A message as received by a subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Receipt {
-    pub visit: u32,
+pub struct Delivery {
+    pub connection: u32,
     pub session: u32,
-    pub message: u32,
+    pub message_id: u32,
     pub qos: QoS,
-    /// It was kept for whoever subscribes.
+    /// The RETAIN flag was set: the message was sent in response to a new subscription.
     pub is_retained: bool,
     pub is_duplicate: bool,
 }

@@ -1,5 +1,5 @@
-//! What the clients did and were told, put together: who was connected where, who wanted
-//! what, and what became of each message.
+//! Client history of the full-cluster simulation: indexes the event stream by connection, session
+//! and message, and records node failures. The invariant checks query it.
 
 use std::collections::BTreeMap;
 
@@ -7,302 +7,338 @@ use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
-use crate::mesh::event::{Deed, Event, Leaving, Observation, Publication, Receipt};
+use crate::mesh::event::{ClientEvent, CloseReason, Delivery, Event, Observation, Publication};
 
-/// Microseconds since the simulation began.
+/// Microseconds since the start of the simulation.
 pub type Micros = u64;
 
-/// By then a client knows that its node has died.
-const NOTICED: Micros = 20_000;
+/// Maximum delay between a node's failure and its clients noticing it.
+const FAILURE_NOTICE_DELAY: Micros = 20_000;
 
+/// Everything recorded so far. Connections, sessions and messages are keyed by their IDs.
 #[derive(Debug, Default)]
 pub struct History {
-    pub visits: BTreeMap<u32, Visit>,
+    pub connections: BTreeMap<u32, Connection>,
     pub sessions: BTreeMap<u32, Session>,
     pub messages: BTreeMap<u32, Message>,
-    /// When a process or a life of a machine's node ended, by machine.
-    endings: BTreeMap<u64, Vec<Micros>>,
+    /// When each machine's node failed: it crashed, was marked down or got a new incarnation.
+    failures: BTreeMap<u64, Vec<Micros>>,
+    /// The latest incarnation of each machine's node.
     incarnations: BTreeMap<u64, u64>,
-    /// When the first fault set in.
-    first_fault: Option<Micros>,
-    /// Everything had settled, and nothing fails any more.
-    pub settled: Option<Micros>,
+    first_fault_at: Option<Micros>,
+    /// When the cluster had recovered from all faults. No fault occurs after this.
+    pub settled_at: Option<Micros>,
 }
 
 /// One connection of a client.
 #[derive(Debug, Clone)]
-pub struct Visit {
+pub struct Connection {
     pub client: u32,
     pub machine: u64,
-    pub entered: Option<Micros>,
-    pub left: Option<(Micros, Leaving)>,
+    /// When the successful CONNACK arrived.
+    pub connected_at: Option<Micros>,
+    pub closed: Option<(Micros, CloseReason)>,
 }
 
 #[derive(Debug, Clone)]
 pub struct Session {
     pub client: u32,
-    /// Where it was last.
+    /// The machine of its latest connection.
     pub machine: u64,
-    /// It outlives its connection, and its node.
-    pub is_kept: bool,
-    /// The connections that it had, in their order.
-    pub visits: Vec<u32>,
+    /// Whether the session outlives its connection and its node.
+    pub is_persistent: bool,
+    /// The IDs of its connections, oldest first.
+    pub connections: Vec<u32>,
     pub subscriptions: Vec<Subscription>,
-    pub receipts: Vec<(Micros, Receipt)>,
+    pub deliveries: Vec<(Micros, Delivery)>,
 }
 
 #[derive(Debug, Clone)]
 pub struct Subscription {
     pub filter: TopicFilter,
     pub qos: QoS,
-    /// When the SUBACK had come.
-    pub since: Micros,
-    /// When its client no longer wanted it.
-    pub until: Option<Micros>,
+    /// When the SUBACK arrived.
+    pub subscribed_at: Micros,
+    /// When the UNSUBSCRIBE was sent.
+    pub unsubscribed_at: Option<Micros>,
 }
 
+/// A published message or registered will, with the publisher's client, connection and machine.
 #[derive(Debug, Clone)]
 pub struct Message {
     pub client: u32,
-    pub visit: u32,
+    pub connection: u32,
     pub machine: u64,
     pub topic: TopicName,
     pub qos: QoS,
     pub is_retained: bool,
     pub is_will: bool,
-    pub began: Micros,
-    /// Its publisher has sent it again.
-    pub is_repeated: bool,
-    /// When it was acknowledged, and whether it was taken.
-    pub answered: Option<(Micros, bool)>,
+    pub published_at: Micros,
+    /// Whether the publisher sent it more than once.
+    pub is_retransmitted: bool,
+    /// When the PUBACK or PUBREC arrived, and whether it reported success.
+    pub ack: Option<(Micros, bool)>,
 }
 
 impl History {
     pub fn observe(&mut self, event: &Event) {
-        match &event.what {
-            Observation::Crashed => self.end(event.machine, event.at),
-            Observation::Applied(step) => {
-                for life in &step.lives {
-                    let known = self.incarnations.entry(life.machine).or_default();
-                    let is_over = *known < life.incarnation && *known > 0;
-                    // Life 0 is who was let in and has not come yet.
-                    let is_down = *known == life.incarnation && !life.is_up && *known > 0;
-                    *known = life.incarnation.max(*known);
-                    if is_over || is_down {
-                        self.end(life.machine, event.at);
+        match &event.observation {
+            Observation::Crashed => self.record_failure(event.machine, event.at),
+            Observation::Applied(state) => {
+                for member in &state.members {
+                    let latest = self.incarnations.entry(member.machine).or_default();
+                    let is_superseded = *latest < member.incarnation && *latest > 0;
+                    // Incarnation 0 is a member that was admitted but has not come up yet.
+                    let is_down = *latest == member.incarnation && !member.is_up && *latest > 0;
+                    *latest = member.incarnation.max(*latest);
+                    if is_superseded || is_down {
+                        self.record_failure(member.machine, event.at);
                     }
                 }
             }
-            Observation::Fails { .. } => {
-                self.first_fault.get_or_insert(event.at);
+            Observation::FaultStarted { .. } => {
+                self.first_fault_at.get_or_insert(event.at);
             }
-            Observation::Client { client, deed } => self.do_deed(event.at, *client, deed),
+            Observation::Client {
+                client,
+                client_event,
+            } => self.record_client_event(event.at, *client, client_event),
             _ => {}
         }
     }
 
-    /// The life of the machine's node that the cluster has heard of last, or 0.
+    /// The latest incarnation of the machine's node in the cluster state, or 0 if unknown.
     pub fn incarnation(&self, machine: u64) -> u64 {
         self.incarnations.get(&machine).copied().unwrap_or_default()
     }
 
-    fn end(&mut self, machine: u64, at: Micros) {
-        self.endings.entry(machine).or_default().push(at);
+    fn record_failure(&mut self, machine: u64, at: Micros) {
+        self.failures.entry(machine).or_default().push(at);
     }
 
-    /// The machines of which any process or life has ended.
-    pub fn lost(&self) -> Vec<u64> {
-        self.endings.keys().copied().collect()
+    /// The machines whose node failed at least once.
+    pub fn failed_machines(&self) -> Vec<u64> {
+        self.failures.keys().copied().collect()
     }
 
-    /// Whether the node has been there, and the cluster has not given it up, from then on.
-    pub fn lives_since(&self, machine: u64, since: Micros) -> bool {
-        let endings = self.endings.get(&machine);
-        endings.is_none_or(|endings| endings.iter().all(|at| *at < since))
+    /// Whether the machine's node has neither crashed nor been marked down since `since`.
+    pub fn is_up_since(&self, machine: u64, since: Micros) -> bool {
+        let failures = self.failures.get(&machine);
+        failures.is_none_or(|failures| failures.iter().all(|at| *at < since))
     }
 
-    /// Whether a node was lost while the message was on its way.
-    pub fn lost_somebody_with(&self, message: &Message) -> bool {
-        let until = message.answered.map_or(Micros::MAX, |(at, _)| at + NOTICED);
-        let mut endings = self.endings.values().flatten();
-        endings.any(|end| (message.began..=until).contains(end))
+    /// Whether any node failed while the message was in flight.
+    pub fn node_failed_in_flight(&self, message: &Message) -> bool {
+        let until = message
+            .ack
+            .map_or(Micros::MAX, |(at, _)| at + FAILURE_NOTICE_DELAY);
+        let mut failures = self.failures.values().flatten();
+        failures.any(|failed_at| (message.published_at..=until).contains(failed_at))
     }
 
-    /// Whether its publisher may have moved from a node that could not hand its session over, and
-    /// sent the message again. Who does not get it out of the message log may get it twice.
-    pub fn may_be_new_elsewhere(&self, message: &Message) -> bool {
-        let is_done = |at: Micros| message.answered.is_some_and(|(answered, _)| answered < at);
-        let had_fault = self.first_fault.is_some_and(|at| !is_done(at));
-        let is_over = self.settled.is_some_and(|at| at <= message.began);
-        message.is_repeated && had_fault && !is_over
+    /// Whether the publisher may have retransmitted the message to another node after a fault
+    /// prevented its session state from moving there. That node treats the message as new, so
+    /// subscribers that do not read it from the message log may receive it twice.
+    pub fn may_be_republished(&self, message: &Message) -> bool {
+        let is_acked_before = |at: Micros| message.ack.is_some_and(|(acked_at, _)| acked_at < at);
+        let had_fault = self.first_fault_at.is_some_and(|at| !is_acked_before(at));
+        let published_after_recovery = self.settled_at.is_some_and(|at| at <= message.published_at);
+        message.is_retransmitted && had_fault && !published_after_recovery
     }
 
-    /// Whether the session's client has come in somewhere after that.
-    pub fn has_moved_since(&self, session: u32, since: Micros) -> bool {
-        let visits = self.sessions[&session].visits.iter();
-        let mut entered = visits.filter_map(|visit| self.visits.get(visit)?.entered);
-        entered.any(|at| at > since)
+    /// Whether the session's client connected again, to any node, after `since`.
+    pub fn has_reconnected_since(&self, session: u32, since: Micros) -> bool {
+        let connections = self.sessions[&session].connections.iter();
+        let mut connect_times =
+            connections.filter_map(|connection| self.connections.get(connection)?.connected_at);
+        connect_times.any(|at| at > since)
     }
 
-    /// Whether the receiver had a subscription then that the message matches.
-    pub fn wanted_at(&self, receipt: &Receipt, at: Micros) -> bool {
-        let topic = self.messages.get(&receipt.message).map(|it| &it.topic);
-        let mut subscriptions = self.sessions[&receipt.session].subscriptions.iter();
-        subscriptions.any(|it| {
-            let was_there = it.since <= at && it.until.is_none_or(|until| at < until);
-            was_there && topic.is_some_and(|topic| it.filter.matches(topic))
+    /// Whether the receiving session had a subscription matching the message at time `at`.
+    pub fn was_subscribed_at(&self, delivery: &Delivery, at: Micros) -> bool {
+        let topic = self
+            .messages
+            .get(&delivery.message_id)
+            .map(|message| &message.topic);
+        let mut subscriptions = self.sessions[&delivery.session].subscriptions.iter();
+        subscriptions.any(|subscription| {
+            let was_active = subscription.subscribed_at <= at
+                && subscription
+                    .unsubscribed_at
+                    .is_none_or(|unsubscribed_at| at < unsubscribed_at);
+            was_active && topic.is_some_and(|topic| subscription.filter.matches(topic))
         })
     }
 
-    /// Whether the message came out of the message log.
-    pub fn is_logged_for(&self, receipt: &Receipt) -> bool {
-        let session = &self.sessions[&receipt.session];
-        let topic = self.messages.get(&receipt.message).map(|it| &it.topic);
+    /// Whether the message was delivered from the message log of persistent sessions.
+    pub fn is_from_log(&self, delivery: &Delivery) -> bool {
+        let session = &self.sessions[&delivery.session];
+        let topic = self
+            .messages
+            .get(&delivery.message_id)
+            .map(|message| &message.topic);
         let mut subscriptions = session.subscriptions.iter();
-        let is_it = |it: &Subscription| {
-            it.is_logged() && topic.is_some_and(|topic| it.filter.matches(topic))
+        let reads_from_log = |subscription: &Subscription| {
+            subscription.uses_log() && topic.is_some_and(|topic| subscription.filter.matches(topic))
         };
-        session.is_kept && subscriptions.any(is_it)
+        session.is_persistent && subscriptions.any(reads_from_log)
     }
 
-    /// Whether the node was lost just before that, and no other one since.
-    pub fn died_alone(&self, machine: u64, at: Micros) -> bool {
-        let died = |end: &Micros| *end <= at && at - *end <= NOTICED;
-        let is_dead = self.endings.get(&machine);
-        let mut others = self.endings.iter().filter(|(other, _)| **other != machine);
-        is_dead.is_some_and(|endings| endings.iter().any(died))
-            && others.all(|(_, endings)| endings.iter().all(|end| *end + NOTICED < at))
+    /// Whether the machine's node failed just before `at`, and no other node failed then or later.
+    pub fn is_only_failure(&self, machine: u64, at: Micros) -> bool {
+        let is_just_before =
+            |failed_at: &Micros| *failed_at <= at && at - *failed_at <= FAILURE_NOTICE_DELAY;
+        let own_failures = self.failures.get(&machine);
+        let mut others = self.failures.iter().filter(|(other, _)| **other != machine);
+        own_failures.is_some_and(|failures| failures.iter().any(is_just_before))
+            && others.all(|(_, failures)| {
+                failures
+                    .iter()
+                    .all(|failed_at| *failed_at + FAILURE_NOTICE_DELAY < at)
+            })
     }
 
-    /// Whether its client came to another node afterwards that died before it let him in.
-    pub fn was_turned_to_the_dead(&self, will: &Message) -> bool {
-        let later = self.visits.range(will.visit + 1..);
-        let mut later = later.filter(|(_, visit)| visit.client == will.client);
-        later.any(|(_, visit)| {
-            let ended = matches!(visit.left, Some((_, Leaving::Ended(None))));
-            visit.entered.is_none() && ended
+    /// Whether the will's client later connected to a node that closed the socket before sending a
+    /// CONNACK, as a crashing node does.
+    pub fn reconnected_to_failing_node(&self, will: &Message) -> bool {
+        let later = self.connections.range(will.connection + 1..);
+        let mut later = later.filter(|(_, connection)| connection.client == will.client);
+        later.any(|(_, connection)| {
+            let was_dropped = matches!(connection.closed, Some((_, CloseReason::ByBroker(None))));
+            connection.connected_at.is_none() && was_dropped
         })
     }
 
-    fn do_deed(&mut self, at: Micros, client: u32, deed: &Deed) {
-        match deed {
-            Deed::Knocks { visit, machine } => {
-                let visit_of = Visit {
+    fn record_client_event(&mut self, at: Micros, client: u32, client_event: &ClientEvent) {
+        match client_event {
+            ClientEvent::ConnectSent {
+                connection,
+                machine,
+            } => {
+                let entry = Connection {
                     client,
                     machine: *machine,
-                    entered: None,
-                    left: None,
+                    connected_at: None,
+                    closed: None,
                 };
-                self.visits.insert(*visit, visit_of);
+                self.connections.insert(*connection, entry);
             }
-            Deed::Enters {
-                visit,
+            ClientEvent::Connected {
+                connection,
                 session,
                 expiry_s,
             } => {
-                let entry = self.visit_mut(*visit);
-                entry.entered = Some(at);
+                let entry = self.connection_mut(*connection);
+                entry.connected_at = Some(at);
                 let machine = entry.machine;
                 let session = self.sessions.entry(*session).or_insert_with(|| Session {
                     client,
                     machine,
-                    is_kept: *expiry_s > 0,
-                    visits: Vec::new(),
+                    is_persistent: *expiry_s > 0,
+                    connections: Vec::new(),
                     subscriptions: Vec::new(),
-                    receipts: Vec::new(),
+                    deliveries: Vec::new(),
                 });
                 session.machine = machine;
-                session.visits.push(*visit);
+                session.connections.push(*connection);
             }
-            Deed::Leaves { visit, why } => self.visit_mut(*visit).left = Some((at, *why)),
-            Deed::Subscribed {
+            ClientEvent::Disconnected { connection, reason } => {
+                self.connection_mut(*connection).closed = Some((at, *reason));
+            }
+            ClientEvent::Subscribed {
                 session,
                 filter,
                 qos,
             } => {
                 let subscription = Subscription {
-                    filter: filter_of(filter),
+                    filter: parse_filter(filter),
                     qos: *qos,
-                    since: at,
-                    until: None,
+                    subscribed_at: at,
+                    unsubscribed_at: None,
                 };
                 self.session_mut(*session).subscriptions.push(subscription);
             }
-            Deed::Unsubscribes { session, filter } => {
+            ClientEvent::UnsubscribeSent { session, filter } => {
                 let subscriptions = &mut self.session_mut(*session).subscriptions;
-                for it in subscriptions.iter_mut() {
-                    if it.filter.as_str() == filter {
-                        it.until.get_or_insert(at);
+                for subscription in subscriptions.iter_mut() {
+                    if subscription.filter.as_str() == filter {
+                        subscription.unsubscribed_at.get_or_insert(at);
                     }
                 }
             }
-            Deed::Publishes(publication) => self.publish(at, client, publication),
-            Deed::Acknowledged { message, is_taken } => {
-                if let Some(message) = self.messages.get_mut(message) {
-                    message.answered.get_or_insert((at, *is_taken));
+            ClientEvent::Published(publication) => self.record_publish(at, client, publication),
+            ClientEvent::Acknowledged {
+                message_id,
+                is_accepted,
+            } => {
+                if let Some(message) = self.messages.get_mut(message_id) {
+                    message.ack.get_or_insert((at, *is_accepted));
                 }
             }
-            Deed::Repeats { message } => {
-                if let Some(message) = self.messages.get_mut(message) {
-                    message.is_repeated = true;
+            ClientEvent::Retransmitted { message_id } => {
+                if let Some(message) = self.messages.get_mut(message_id) {
+                    message.is_retransmitted = true;
                 }
             }
-            Deed::ServedLate { .. } => {}
-            Deed::Received(receipt) => {
-                let session = self.session_mut(receipt.session);
-                session.receipts.push((at, *receipt));
+            ClientEvent::ServedOnOldConnection { .. } => {}
+            ClientEvent::Received(delivery) => {
+                let session = self.session_mut(delivery.session);
+                session.deliveries.push((at, *delivery));
             }
         }
     }
 
-    fn publish(&mut self, at: Micros, client: u32, publication: &Publication) {
-        let machine = self.visits[&publication.visit].machine;
-        // One that is sent again stays what it was.
+    fn record_publish(&mut self, at: Micros, client: u32, publication: &Publication) {
+        let machine = self.connections[&publication.connection].machine;
+        // Keep the first record if the message is reported again.
         self.messages
-            .entry(publication.message)
+            .entry(publication.message_id)
             .or_insert_with(|| Message {
                 client,
-                visit: publication.visit,
+                connection: publication.connection,
                 machine,
-                topic: topic_of(&publication.topic),
+                topic: parse_topic(&publication.topic),
                 qos: publication.qos,
                 is_retained: publication.is_retained,
                 is_will: publication.is_will,
-                began: at,
-                is_repeated: false,
-                answered: None,
+                published_at: at,
+                is_retransmitted: false,
+                ack: None,
             });
     }
 
-    fn visit_mut(&mut self, visit: u32) -> &mut Visit {
-        let known = self.visits.get_mut(&visit);
-        known.unwrap_or_else(|| panic!("nobody has begun the connection {visit}"))
+    fn connection_mut(&mut self, connection: u32) -> &mut Connection {
+        let entry = self.connections.get_mut(&connection);
+        entry.unwrap_or_else(|| panic!("unknown connection {connection}"))
     }
 
     fn session_mut(&mut self, session: u32) -> &mut Session {
-        let known = self.sessions.get_mut(&session);
-        known.unwrap_or_else(|| panic!("there is no session {session}"))
+        let entry = self.sessions.get_mut(&session);
+        entry.unwrap_or_else(|| panic!("unknown session {session}"))
     }
 
-    /// Those whose client is connected at the end of the run.
-    pub fn present_sessions(&self) -> impl Iterator<Item = &Session> {
+    /// The sessions whose latest connection is still open.
+    pub fn connected_sessions(&self) -> impl Iterator<Item = &Session> {
         self.sessions.values().filter(|session| {
-            let last = session.visits.last().map(|visit| &self.visits[visit]);
-            last.is_some_and(|visit| visit.left.is_none())
+            let last = session
+                .connections
+                .last()
+                .map(|connection| &self.connections[connection]);
+            last.is_some_and(|connection| connection.closed.is_none())
         })
     }
 }
 
 impl Session {
-    /// Whether it is of a group.
-    pub fn is_member(&self) -> bool {
+    /// Whether the session has a shared subscription.
+    pub fn is_group_member(&self) -> bool {
         self.subscriptions.iter().any(Subscription::is_shared)
     }
 }
 
 impl Subscription {
-    /// Whether a session that is kept gets its messages out of the message log.
-    pub fn is_logged(&self) -> bool {
+    /// Whether this subscription is served from the message log if its session is persistent.
+    pub fn uses_log(&self) -> bool {
         self.qos != QoS::AtMostOnce && !self.is_shared()
     }
 
@@ -312,20 +348,21 @@ impl Subscription {
 }
 
 impl Message {
-    /// Nobody wants it but members of a group, who may get it before their SUBACK.
+    /// Whether the topic is one of those used for shared subscriptions. A group member may receive
+    /// such a message before its SUBACK.
     pub fn is_for_group(&self) -> bool {
         self.topic.as_str().starts_with("s/")
     }
 
-    pub fn was_taken(&self) -> bool {
-        matches!(self.answered, Some((_, true)))
+    pub fn was_accepted(&self) -> bool {
+        matches!(self.ack, Some((_, true)))
     }
 }
 
-fn filter_of(filter: &str) -> TopicFilter {
-    TopicFilter::new(filter).unwrap_or_else(|error| panic!("a filter of the simulator: {error}"))
+fn parse_filter(filter: &str) -> TopicFilter {
+    TopicFilter::new(filter).unwrap_or_else(|error| panic!("invalid simulated filter: {error}"))
 }
 
-fn topic_of(topic: &str) -> TopicName {
-    TopicName::new(topic).unwrap_or_else(|error| panic!("a topic of the simulator: {error}"))
+fn parse_topic(topic: &str) -> TopicName {
+    TopicName::new(topic).unwrap_or_else(|error| panic!("invalid simulated topic: {error}"))
 }

@@ -1,4 +1,5 @@
-//! A simulated machine: what outlives the processes on it, and how others find them.
+//! A host in the full-cluster simulation. It owns what survives a crash (disk and clock), and
+//! connects the simulation driver and the MQTT clients to the process that currently runs on it.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,44 +13,47 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_wiring::ClusterHandle;
 
 use crate::clock::SimClock;
-use crate::drive::Drive;
+use crate::cpu::SimCpu;
+use crate::machine_storage::MachineStorage;
 use crate::mesh::process::Process;
 use crate::mesh::world::World;
-use crate::processor::Processor;
-use crate::runtime::{Gate, NodeContext, lock};
+use crate::runtime::{NodeContext, PauseGate, lock};
 use quorate_checkers::rng::Rng;
 
+/// The cluster transport port of every node.
 pub const PORT: u16 = 4370;
 
 pub struct Machine {
     pub id: u64,
     pub roles: Roles,
-    pub gate: Arc<Gate>,
+    /// Closed while the machine is paused, which stops its tasks from being polled.
+    pub gate: Arc<PauseGate>,
     pub clock: Arc<SimClock>,
-    /// None if computing takes no time.
-    pub processor: Option<Arc<Processor>>,
-    pub drive: Drive,
-    lives: AtomicU64,
-    member: Mutex<Option<ClusterHandle>>,
-    /// Whether the broker may serve, by the clock of its process.
-    may_serve: AtomicBool,
-    /// Clients that have knocked; none if nobody serves them.
-    door: Mutex<Option<VecDeque<UnixStream>>>,
+    /// Charges computation to simulated time; `None` if computation is instantaneous.
+    pub cpu: Option<Arc<SimCpu>>,
+    pub drive: MachineStorage,
+    boot_count: AtomicU64,
+    node: Mutex<Option<ClusterHandle>>,
+    /// Whether the broker may serve clients. The process publishes this because lease expiry
+    /// depends on its own clock.
+    is_serving: AtomicBool,
+    /// Client connections waiting to be accepted; `None` while no broker is listening.
+    accept_queue: Mutex<Option<VecDeque<UnixStream>>>,
 }
 
 impl Machine {
-    pub fn new(id: u64, roles: Roles, processor: Option<Arc<Processor>>) -> Self {
+    pub fn new(id: u64, roles: Roles, cpu: Option<Arc<SimCpu>>) -> Self {
         Self {
             id,
             roles,
             gate: Arc::default(),
             clock: Arc::default(),
-            processor,
-            drive: Drive::default(),
-            lives: AtomicU64::new(0),
-            member: Mutex::default(),
-            may_serve: AtomicBool::default(),
-            door: Mutex::default(),
+            cpu,
+            drive: MachineStorage::default(),
+            boot_count: AtomicU64::new(0),
+            node: Mutex::default(),
+            is_serving: AtomicBool::default(),
+            accept_queue: Mutex::default(),
         }
     }
 
@@ -58,60 +62,61 @@ impl Machine {
         NodeName::new(name).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// What runs here, seen from outside.
-    pub fn member(&self) -> Option<ClusterHandle> {
-        lock(&self.member).clone()
+    /// The running node, or `None` if the process is down.
+    pub fn node(&self) -> Option<ClusterHandle> {
+        lock(&self.node).clone()
     }
 
-    pub fn set_member(&self, member: ClusterHandle) {
-        lock(&self.member).replace(member);
+    pub fn set_node(&self, node: ClusterHandle) {
+        lock(&self.node).replace(node);
     }
 
-    /// The process is gone, and nobody opens to clients any more.
-    pub fn forget_member(&self) {
-        lock(&self.member).take();
-        lock(&self.door).take();
-        self.let_serve(false);
+    /// Records that the process has exited, and stops accepting client connections.
+    pub fn clear_node(&self) {
+        lock(&self.node).take();
+        lock(&self.accept_queue).take();
+        self.set_serving(false);
     }
 
-    pub fn let_serve(&self, may_serve: bool) {
-        self.may_serve.store(may_serve, Ordering::Relaxed);
+    pub fn set_serving(&self, is_serving: bool) {
+        self.is_serving.store(is_serving, Ordering::Relaxed);
     }
 
-    pub fn serves(&self) -> bool {
-        self.may_serve.load(Ordering::Relaxed)
+    pub fn is_serving(&self) -> bool {
+        self.is_serving.load(Ordering::Relaxed)
     }
 
-    pub fn open_door(&self) {
-        lock(&self.door).get_or_insert_default();
+    pub fn start_listening(&self) {
+        lock(&self.accept_queue).get_or_insert_default();
     }
 
-    /// A client's end of a connection, if there is a broker.
-    pub fn knock(&self) -> Option<UnixStream> {
-        let mut door = lock(&self.door);
-        let door = door.as_mut()?;
-        let (one, other) = UnixStream::pair().unwrap_or_else(|error| panic!("no sockets: {error}"));
-        door.push_back(other);
-        Some(one)
+    /// Opens a connection and returns the client's end, or `None` if no broker is listening.
+    pub fn connect(&self) -> Option<UnixStream> {
+        let mut accept_queue = lock(&self.accept_queue);
+        let accept_queue = accept_queue.as_mut()?;
+        let (client_end, broker_end) = UnixStream::pair()
+            .unwrap_or_else(|error| panic!("failed to create a socket pair: {error}"));
+        accept_queue.push_back(broker_end);
+        Some(client_end)
     }
 
-    pub fn take_visitor(&self) -> Option<UnixStream> {
-        lock(&self.door).as_mut()?.pop_front()
+    pub fn accept(&self) -> Option<UnixStream> {
+        lock(&self.accept_queue).as_mut()?.pop_front()
     }
 
-    /// One life of the process.
+    /// Starts a process and runs it until it exits. turmoil calls this on every boot.
     pub async fn run(self: Arc<Self>, world: Arc<World>) -> turmoil::Result {
-        let life = self.lives.fetch_add(1, Ordering::Relaxed) + 1;
-        let rng = Rng::derive(world.plan.seed, &[201, self.id, life]);
+        let boot_count = self.boot_count.fetch_add(1, Ordering::Relaxed) + 1;
+        let rng = Rng::derive(world.plan.seed, &[201, self.id, boot_count]);
         let context = NodeContext::new(rng, Arc::clone(&self.gate));
         let context = context.with_clock(Arc::clone(&self.clock));
-        let context = context.with_processor(self.processor.clone());
+        let context = context.with_cpu(self.cpu.clone());
         let process = Arc::new(Process::new(self, context.clone(), world));
-        context.scope(process.run(life)).await
+        context.scope(process.run(boot_count)).await
     }
 }
 
-/// The host name and the address of a machine in turmoil.
+/// The machine's IP address, which is also its host name in turmoil.
 pub fn address(machine: u64) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(192, 168, 0, machine as u8))
 }

@@ -1,19 +1,20 @@
-//! Whole nodes of both tiers with their brokers, and MQTT clients: everything that a cluster
-//! is, on the simulated network.
+//! The full-cluster simulation (`--mesh`): cores, replicants, their brokers and MQTT clients run in
+//! one thread on a simulated network (turmoil) while faults are injected. A seed determines the
+//! whole run.
 //!
-//! ```text
-//! seed -> plan -> cluster: steps turmoil and the clients, applies faults
-//!                   |                      |
-//!                 machine -> process: core or replicant, and its broker's reactors,
-//!                   |                      |      turned one after the other
-//!                 identity, stores       client: real MQTT over a pair of sockets
-//!                                          |
-//!                                        oracle: trace, history, invariants
-//! ```
+//! - `plan` generates the nodes, clients and faults from a seed; `cluster` executes the plan and
+//!   uses `convergence` to decide when the cluster has recovered.
+//! - `machine` is a host that survives crashes, `process` is the node running on it and `settings`
+//!   is that node's configuration. `world` holds the state that all of them share.
+//! - `client` speaks real MQTT to a broker over a Unix socket pair.
+//! - Clients and each core's `observer` report an `event` stream to the `oracle`, which builds the
+//!   `history`, counts `coverage` and checks the `invariants`.
+//! - `feed_lag` reuses the cluster to benchmark replication from cores to replicants.
 
 pub mod client;
 pub mod cluster;
 pub mod convergence;
+pub mod coverage;
 pub mod event;
 pub mod feed_lag;
 pub mod history;
@@ -23,6 +24,5 @@ pub mod observer;
 pub mod oracle;
 pub mod plan;
 pub mod process;
-pub mod reach;
 pub mod settings;
 pub mod world;

@@ -1,4 +1,5 @@
-//! Hands on to the broker what a core applies, and tells the oracle of it.
+//! Apply hook of a core in the full-cluster simulation. Passes each state change to the production
+//! broker observer, then reports it to the oracle for invariant checking.
 
 use std::sync::Arc;
 
@@ -10,36 +11,36 @@ use quorate_model::state::change::Change;
 use quorate_model::state::reply::Applied;
 use quorate_wiring::BrokerObserver;
 
-use crate::mesh::event::{Cursor, Life, Observation, Step, ViewDigest};
+use crate::mesh::event::{AppliedState, Cursor, MemberStatus, Observation, ViewDigest};
 use crate::mesh::process::Process;
 
-/// Entries between two full checks of a state, which take time.
-const VALIDATE_EVERY: u64 = 64;
+/// Number of entries between full validations of the state, which are expensive.
+const VALIDATE_INTERVAL: u64 = 64;
 
 pub struct Observer {
     process: Arc<Process>,
-    heeding: BrokerObserver,
+    broker_observer: BrokerObserver,
 }
 
 impl Observer {
-    pub fn new(process: Arc<Process>, neighbours: Peers) -> Self {
+    pub fn new(process: Arc<Process>, peers: Peers) -> Self {
         Self {
             process,
-            heeding: BrokerObserver::new(neighbours),
+            broker_observer: BrokerObserver::new(peers),
         }
     }
 
-    fn observe(&self, state: &ClusterState, lives: Vec<Life>) {
-        let sessions = state.kept_sessions();
+    fn report(&self, state: &ClusterState, members: Vec<MemberStatus>) {
+        let sessions = state.sessions_snapshot();
         let cursors = sessions.cursors().map(|(session, position)| Cursor {
             session: session.get(),
             shard: position.shard,
             next: position.next.get(),
         });
-        self.process.observe(Observation::Applied(Step {
+        self.process.observe(Observation::Applied(AppliedState {
             revision: state.revision().get(),
             digest: ViewDigest(state.view().digest().get()),
-            lives,
+            members,
             cursors: cursors.collect(),
         }));
     }
@@ -47,29 +48,29 @@ impl Observer {
 
 impl ApplyObserver for Observer {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
-        self.heeding.applied(state, applied);
-        if self.process.world.plan.measured_changes.is_some() {
+        self.broker_observer.applied(state, applied);
+        if self.process.world.plan.benchmark_rate.is_some() {
             return;
         }
-        if state.revision().get().is_multiple_of(VALIDATE_EVERY) {
+        if state.revision().get().is_multiple_of(VALIDATE_INTERVAL) {
             state.validate();
         }
         let changes = applied.iter().flat_map(|applied| &applied.changes);
-        let lives = changes.filter_map(|change| match change {
-            Change::MemberSet(member) => Some(Life::of(member)),
+        let members = changes.filter_map(|change| match change {
+            Change::MemberSet(member) => Some(MemberStatus::from_member(member)),
             _ => None,
         });
-        self.observe(state, lives.collect());
+        self.report(state, members.collect());
     }
 
-    fn heeded(&self) -> BoxFuture<'static, ()> {
-        self.heeding.heeded()
+    fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
+        self.broker_observer.wait_until_processed()
     }
 
     fn restored(&self, state: &ClusterState) {
-        self.heeding.restored(state);
+        self.broker_observer.restored(state);
         state.validate();
         let members = state.view().members();
-        self.observe(state, members.map(Life::of).collect());
+        self.report(state, members.map(MemberStatus::from_member).collect());
     }
 }

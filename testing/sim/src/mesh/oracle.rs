@@ -1,60 +1,63 @@
-//! Sees every event of a mesh run and knows what must not happen.
+//! Test oracle of the full-cluster simulation: receives every event, updates the client history and
+//! coverage counters, and checks the invariants. Only the first violation is kept.
 
 use std::hash::Hash;
 use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::mesh::coverage::MeshCoverage;
 use crate::mesh::event::{Event, Observation};
 use crate::mesh::history::{History, Micros};
-use crate::mesh::invariants::{self, Invariant, Record};
-use crate::mesh::reach::MeshReach;
-use crate::oracle::{NOTHING_PANICS, Violation};
+use crate::mesh::invariants::{self, Invariant, RunSummary};
+use crate::oracle::{NO_PANICS, Violation};
 use crate::panics;
 
 #[derive(Debug)]
 pub struct Oracle {
     pub history: History,
-    pub reach: MeshReach,
+    pub coverage: MeshCoverage,
     invariants: Vec<Box<dyn Invariant>>,
     violation: Option<Violation>,
-    trace: Trace,
-    events: u64,
-    /// What happened, when somebody wants to read it.
-    story: Option<Vec<String>>,
-    /// The time between two steps of the simulation, when no node runs.
-    outside: Micros,
+    trace_hasher: TraceHasher,
+    event_count: u64,
+    /// Human-readable events; `None` unless requested.
+    event_log: Option<Vec<String>>,
+    /// The time set by the simulation driver. Used between steps, when turmoil's clock is
+    /// unavailable.
+    driver_time: Micros,
 }
 
+/// Running hash of all events, used to verify that a seed always produces the same run.
 #[derive(Default)]
-struct Trace(Xxh3);
+struct TraceHasher(Xxh3);
 
 impl Oracle {
-    pub fn new(keeps_story: bool) -> Self {
+    pub fn new(log_events: bool) -> Self {
         Self {
             history: History::default(),
-            reach: MeshReach::default(),
+            coverage: MeshCoverage::default(),
             invariants: invariants::all(),
             violation: None,
-            trace: Trace::default(),
-            events: 0,
-            story: keeps_story.then(Vec::new),
-            outside: 0,
+            trace_hasher: TraceHasher::default(),
+            event_count: 0,
+            event_log: log_events.then(Vec::new),
+            driver_time: 0,
         }
     }
 
-    pub fn observe(&mut self, machine: u64, what: Observation) {
+    pub fn observe(&mut self, machine: u64, observation: Observation) {
         let event = Event {
             at: self.now(),
             machine,
-            what,
+            observation,
         };
-        event.hash(&mut self.trace.0);
-        self.events += 1;
-        self.reach.observe(&event);
+        event.hash(&mut self.trace_hasher.0);
+        self.event_count += 1;
+        self.coverage.observe(&event);
         self.history.observe(&event);
-        if let Some(story) = &mut self.story {
-            story.extend(tell(&event));
+        if let Some(event_log) = &mut self.event_log {
+            event_log.extend(format_event(&event));
         }
         for invariant in &mut self.invariants {
             if let Err(detail) = invariant.observe(&event, &self.history) {
@@ -69,13 +72,14 @@ impl Oracle {
     }
 
     pub fn set_time(&mut self, elapsed: Duration) {
-        self.outside = elapsed.as_micros() as u64;
+        self.driver_time = elapsed.as_micros() as u64;
     }
 
+    /// Records a violation that was detected outside the oracle.
     pub fn fail(&mut self, invariant: &'static str, detail: String) {
         let at = self.now();
-        // A node that stops because it panicked is told as the panic.
-        let panicked = panics::of_a_task().map(|panic| (NOTHING_PANICS, panic));
+        // If a task panicked, report the panic: it is the root cause.
+        let panicked = panics::first_panic().map(|panic| (NO_PANICS, panic));
         let (invariant, detail) = panicked.unwrap_or((invariant, detail));
         self.violation.get_or_insert(Violation {
             at,
@@ -84,16 +88,16 @@ impl Oracle {
         });
     }
 
-    /// From now on nothing fails any more.
-    pub fn settle(&mut self) {
-        self.history.settled = Some(self.now());
+    /// Records that the cluster has recovered and no more faults will occur.
+    pub fn mark_settled(&mut self) {
+        self.history.settled_at = Some(self.now());
     }
 
-    /// The checks that need the whole run.
-    pub fn conclude(&mut self, record: &Record) {
+    /// Runs the checks that need the complete run.
+    pub fn check_final(&mut self, summary: &RunSummary) {
         let at = self.now();
         for invariant in &mut self.invariants {
-            if let Err(detail) = invariant.conclude(&self.history, record) {
+            if let Err(detail) = invariant.check_final(&self.history, summary) {
                 let invariant = invariant.name();
                 self.violation.get_or_insert(Violation {
                     at,
@@ -108,56 +112,66 @@ impl Oracle {
         self.violation.as_ref()
     }
 
-    pub fn trace(&self) -> u64 {
-        self.trace.0.digest()
+    pub fn trace_hash(&self) -> u64 {
+        self.trace_hasher.0.digest()
     }
 
-    pub fn events(&self) -> u64 {
-        self.events
+    pub fn event_count(&self) -> u64 {
+        self.event_count
     }
 
-    pub fn story(&self) -> &[String] {
-        self.story.as_deref().unwrap_or_default()
+    pub fn event_log(&self) -> &[String] {
+        self.event_log.as_deref().unwrap_or_default()
     }
 
     pub fn now(&self) -> Micros {
-        turmoil::sim_elapsed().map_or(self.outside, |elapsed| elapsed.as_micros() as u64)
+        turmoil::sim_elapsed().map_or(self.driver_time, |elapsed| elapsed.as_micros() as u64)
     }
 }
 
-impl std::fmt::Debug for Trace {
+impl std::fmt::Debug for TraceHasher {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "Trace({:016x})", self.0.digest())
+        write!(formatter, "TraceHasher({:016x})", self.0.digest())
     }
 }
 
-fn tell(event: &Event) -> Option<String> {
-    let what = match &event.what {
-        Observation::Started { life } => format!("starts for the {life}. time"),
+/// Formats an event for the event log, or returns `None` for routine events.
+fn format_event(event: &Event) -> Option<String> {
+    let text = match &event.observation {
+        Observation::Started { boot_count } => format!("starts (boot {boot_count})"),
         Observation::Crashed => String::from("is killed"),
-        Observation::PowerLost { kept, written } => {
-            format!("loses power and keeps {kept} of {written} unsynced batches")
+        Observation::PowerLost { survived, unsynced } => {
+            format!("loses power and keeps {survived} of {unsynced} unsynced batches")
         }
-        Observation::Told { what } | Observation::Fails { what } => what.clone(),
-        Observation::Applied(step) if !step.lives.is_empty() => {
-            let lives = step.lives.iter().map(|life| {
-                let how = if life.is_up { "up" } else { "down" };
+        Observation::Log { text } | Observation::FaultStarted { description: text } => text.clone(),
+        Observation::Applied(state) if !state.members.is_empty() => {
+            let members = state.members.iter().map(|member| {
+                let status = if member.is_up { "up" } else { "down" };
                 format!(
-                    "machine {} is {how} in life {}",
-                    life.machine, life.incarnation
+                    "machine {} is {status} in incarnation {}",
+                    member.machine, member.incarnation
                 )
             });
-            let lives: Vec<String> = lives.collect();
-            format!("applies {}: {}", step.revision, lives.join(", "))
+            let members: Vec<String> = members.collect();
+            format!(
+                "applies revision {}: {}",
+                state.revision,
+                members.join(", ")
+            )
         }
-        Observation::Applied(_) | Observation::Follows { .. } | Observation::Routes { .. } => {
+        Observation::Applied(_)
+        | Observation::ReplicantView { .. }
+        | Observation::RouteOwners { .. } => {
             return None;
         }
-        Observation::Client { client, deed } => format!("client {client}: {deed:?}"),
+        Observation::Client {
+            client,
+            client_event,
+        } => format!("client {client}: {client_event:?}"),
     };
     let seconds = event.at as f64 / 1e6;
     Some(match event.machine {
-        0 => format!("{seconds:8.3} {what}"),
-        machine => format!("{seconds:8.3} machine {machine} {what}"),
+        0 => format!("{seconds:8.3} {text}"),
+        machine => format!("{seconds:8.3} machine {machine} {text}"),
     })
 }

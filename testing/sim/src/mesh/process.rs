@@ -1,5 +1,6 @@
-//! One process on a machine: a core or a replicant, and its broker, whose reactors take
-//! turns with everything else.
+//! A node process in the full-cluster simulation: a core or a replicant, plus its broker if it
+//! serves clients. The broker's reactors (event loops) are stepped from one task instead of running
+//! on their own threads, which keeps the run deterministic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use quorate_core::{IoMode, WallClock};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_raft_store::{Engine, StoreError};
 use quorate_replicant::{self as replicant, Replicant, ReplicantIdentity};
-use quorate_wiring::{ClusterControlPlane, ClusterHandle, fence};
+use quorate_wiring::{ClusterControlPlane, ClusterHandle, run_fencing};
 
 use crate::mesh::event::Observation;
 use crate::mesh::feed_lag;
@@ -22,14 +23,14 @@ use crate::mesh::machine::{Machine, PORT, address};
 use crate::mesh::observer::Observer;
 use crate::mesh::settings;
 use crate::mesh::world::World;
-use crate::process_disk::{DiskUser, ProcessDisk};
+use crate::process_disk::{DiskInterceptor, ProcessDisk};
 use crate::runtime::NodeContext;
 use crate::tier::socket::SimSocket;
 use quorate_checkers::rng::Rng;
 
-const LOOK: Duration = Duration::from_millis(20);
-/// The longest that a reactor is kept from its next turn, as by a busy machine.
-const LONGEST_PAUSE_MS: u64 = 6;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum delay between two turns of a reactor. Simulates scheduling on a busy machine.
+const MAX_TURN_DELAY_MS: u64 = 6;
 
 pub struct Process {
     pub machine: Arc<Machine>,
@@ -46,128 +47,135 @@ impl Process {
         }
     }
 
-    pub fn observe(&self, what: Observation) {
-        self.world.observe(self.machine.id, what);
+    pub fn observe(&self, observation: Observation) {
+        self.world.observe(self.machine.id, observation);
     }
 
-    /// Returns when the node gives up, which none may.
-    pub async fn run(self: Arc<Self>, life: u64) -> turmoil::Result {
-        self.observe(Observation::Started { life });
-        let neighbours = Peers::default();
-        let member = match self.start(&neighbours).await {
-            Ok(member) => member,
-            Err(error) => return self.stop(&error),
+    /// Runs the node. Returns only if the node fails, which is an invariant violation.
+    pub async fn run(self: Arc<Self>, boot_count: u64) -> turmoil::Result {
+        self.observe(Observation::Started { boot_count });
+        let peers = Peers::default();
+        let handle = match self.start(&peers).await {
+            Ok(handle) => handle,
+            Err(error) => return self.report_exit(&error),
         };
-        self.machine.set_member(member.clone());
+        self.machine.set_node(handle.clone());
         if !self.machine.roles.is_replicant() {
-            return self.stop(&member.failed().await);
+            return self.report_exit(&handle.failed().await);
         }
-        neighbours.serve(ServingLease::Over);
-        quorate_core::spawn(fence(member.clone(), neighbours.clone(), false));
+        peers.set_lease(ServingLease::Expired);
+        quorate_core::spawn(run_fencing(handle.clone(), peers.clone(), false));
         let (id, world) = (self.machine.id, Arc::clone(&self.world));
-        quorate_core::spawn(feed_lag::add_routes(member.clone(), id, world));
+        quorate_core::spawn(feed_lag::add_routes(handle.clone(), id, world));
         let failure = tokio::select! {
             biased;
-            failure = member.failed() => failure,
-            failure = self.serve(member.clone(), neighbours) => failure,
+            failure = handle.failed() => failure,
+            failure = self.serve(handle.clone(), peers) => failure,
         };
-        self.stop(&failure)
+        self.report_exit(&failure)
     }
 
-    async fn start(self: &Arc<Self>, neighbours: &Peers) -> Result<ClusterHandle, String> {
-        let hands = Arc::new(Hands(Arc::clone(self)));
+    async fn start(self: &Arc<Self>, peers: &Peers) -> Result<ClusterHandle, String> {
+        let platform = Arc::new(SimPlatform(Arc::clone(self)));
         if !self.machine.roles.is_core() {
-            let node = Replicant::start(settings::replicant(self, neighbours), hands);
+            let node = Replicant::start(settings::replicant(self, peers), platform);
             let node = node.map_err(|error| error.to_string())?;
             return Ok(ClusterHandle::Replicant(node));
         }
         let started = CoreNode::start(
-            settings::core(self, neighbours),
-            hands,
+            settings::core(self, peers),
+            platform,
             Arc::clone(&self.machine.clock) as _,
-            Arc::new(Observer::new(Arc::clone(self), neighbours.clone())),
+            Arc::new(Observer::new(Arc::clone(self), peers.clone())),
         );
         let node = started.await.map_err(|error| error.to_string())?;
         quorate_core::spawn(join(node.clone()));
         Ok(ClusterHandle::Core(node))
     }
 
-    /// Begins when the node may serve, as a process does.
-    async fn serve(&self, member: ClusterHandle, neighbours: Peers) -> String {
-        while neighbours.is_fenced() {
-            tokio::time::sleep(LOOK).await;
+    /// Runs the broker and returns its error if it fails. As in production, the broker starts only
+    /// once the node may serve.
+    async fn serve(&self, handle: ClusterHandle, peers: Peers) -> String {
+        while peers.is_fenced() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let wait = Duration::from_millis(self.world.plan.visibility_wait_ms);
-        let (plane, proposing) = ClusterControlPlane::new(member, wait);
-        quorate_core::spawn(proposing);
+        let visibility_wait = Duration::from_millis(self.world.plan.visibility_wait_ms);
+        let (control_plane, proposer_task) = ClusterControlPlane::new(handle, visibility_wait);
+        quorate_core::spawn(proposer_task);
         let config = settings::broker(self);
-        let turns = SteppedBroker::start(config, plane, neighbours.clone(), wall_now);
-        let mut turns = match turns {
-            Ok(turns) => turns,
+        let broker = SteppedBroker::start(config, control_plane, peers.clone(), wall_now);
+        let mut broker = match broker {
+            Ok(broker) => broker,
             Err(error) => return error.to_string(),
         };
-        self.machine.open_door();
+        self.machine.start_listening();
         loop {
-            self.machine.let_serve(!neighbours.is_fenced());
-            if let Err(error) = self.take_turns(&mut turns) {
+            self.machine.set_serving(!peers.is_fenced());
+            if let Err(error) = self.step_broker(&mut broker) {
                 return error.to_string();
             }
-            let pause = self.context.draw(|rng| rng.between(1, LONGEST_PAUSE_MS));
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            let delay_ms = self
+                .context
+                .with_rng(|rng| rng.between(1, MAX_TURN_DELAY_MS));
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         }
     }
 
-    /// Each reactor has one, in any order.
-    fn take_turns(&self, turns: &mut SteppedBroker) -> io::Result<()> {
-        while let Some(visitor) = self.machine.take_visitor() {
-            turns.admit(visitor)?;
+    /// Accepts pending connections and runs one turn of each reactor, starting with a random one.
+    fn step_broker(&self, broker: &mut SteppedBroker) -> io::Result<()> {
+        while let Some(stream) = self.machine.accept() {
+            broker.accept(stream)?;
         }
-        let count = turns.reactors();
-        let first = self.context.draw(|rng| rng.below(count as u64)) as usize;
-        (0..count).try_for_each(|it| turns.turn((first + it) % count))
+        let count = broker.reactor_count();
+        let first = self.context.with_rng(|rng| rng.below(count as u64)) as usize;
+        (0..count).try_for_each(|offset| broker.turn((first + offset) % count))
     }
 
-    /// No disk of these runs fails, so no node has a reason to stop.
-    fn stop(&self, error: &str) -> turmoil::Result {
-        self.machine.forget_member();
+    /// Reports the exit as a violation: this simulation injects no disk errors, so no node should
+    /// exit.
+    fn report_exit(&self, error: &str) -> turmoil::Result {
+        self.machine.clear_node();
         let detail = format!("machine {}: {error}", self.machine.id);
-        self.world.fail("nodes never stop by themselves", detail);
+        self.world.fail("no unexpected node exit", detail);
         Ok(())
     }
 
-    fn pace(self: &Arc<Self>) -> IoMode {
+    /// Makes each disk sync take a random amount of simulated time.
+    fn io_mode(self: &Arc<Self>) -> IoMode {
         let process = Arc::clone(self);
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
-            let longest = process.world.plan.sync_ms * 1_000;
-            let lasts = process.context.draw(|rng| rng.below(longest + 1));
-            tokio::time::sleep(Duration::from_micros(lasts)).boxed()
+            let max_micros = process.world.plan.max_sync_ms * 1_000;
+            let micros = process.context.with_rng(|rng| rng.below(max_micros + 1));
+            tokio::time::sleep(Duration::from_micros(micros)).boxed()
         }))
     }
 
     fn bind(self: &Arc<Self>, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let process = Arc::clone(self);
-        SimSocket::bind(port, move || process.world.weather.copies(&process.context))
+        SimSocket::bind(port, move || {
+            process.world.network_faults.draw_copies(&process.context)
+        })
     }
 
     fn random(&self) -> u128 {
-        let draw = || u128::from(self.context.draw(Rng::draw));
+        let draw = || u128::from(self.context.with_rng(Rng::next_u64));
         draw() << 64 | draw()
     }
 }
 
-/// Has a core that is in no cluster ask the first one to let it in.
+/// Makes a core that is not yet a member join the cluster through machine 1.
 async fn join(node: CoreNode) {
     while node.phase() != Phase::Member {
         if node.phase() == Phase::Idle {
-            let order = JoinOptions {
+            let options = JoinOptions {
                 core: format!("{}:{PORT}", address(1)),
                 token: None,
                 may_wipe: true,
             };
-            // It is tried again.
-            let _ = node.join(order).await;
+            // The loop retries on failure.
+            let _ = node.join(options).await;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -175,8 +183,8 @@ fn wall_now() -> Timestamp {
     NodeContext::current().wall_now()
 }
 
-impl DiskUser for Process {
-    fn change(
+impl DiskInterceptor for Process {
+    fn intercept(
         &self,
         _: &'static str,
         change: impl FnOnce() -> Result<(), StoreError>,
@@ -185,16 +193,16 @@ impl DiskUser for Process {
     }
 }
 
-/// The machine in the hands of one process.
-struct Hands(Arc<Process>);
+/// Implements the node's platform interfaces (disk, sockets, randomness) on the simulated machine.
+struct SimPlatform(Arc<Process>);
 
-impl Platform for Hands {
+impl Platform for SimPlatform {
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
         let bytes = self.0.machine.drive.load_identity();
         let identity = bytes.map(|bytes| NodeIdentity::decode(&bytes)).transpose();
         identity.map_err(|error| DiskError {
             operation: "read",
-            place: String::from("the identity"),
+            target: String::from("the identity"),
             cause: error.to_string(),
         })
     }
@@ -211,7 +219,7 @@ impl Platform for Hands {
 
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
         let disks = self.0.machine.drive.open_shards(node, shards);
-        Ok(ProcessDisk::several(disks, &self.0))
+        Ok(ProcessDisk::wrap_all(disks, &self.0))
     }
 
     fn has_store(&self, node: NodeId) -> bool {
@@ -227,22 +235,22 @@ impl Platform for Hands {
         self.0.bind(PORT)
     }
 
-    fn bind_for_visit(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         self.0.bind(0)
     }
 
     fn io_mode(&self) -> IoMode {
-        self.0.pace()
+        self.0.io_mode()
     }
 
     fn random(&self) -> u128 {
         self.0.random()
     }
 
-    fn reach(&self, _: FaultPoint) {}
+    fn fault_point(&self, _: FaultPoint) {}
 }
 
-impl replicant::Platform for Hands {
+impl replicant::Platform for SimPlatform {
     fn load_identity(&self) -> Result<Option<ReplicantIdentity>, replicant::DiskError> {
         let bytes = self.0.machine.drive.load_identity();
         let identity = bytes.map(|bytes| ReplicantIdentity::decode(&bytes));
@@ -259,7 +267,7 @@ impl replicant::Platform for Hands {
         self.0.bind(PORT)
     }
 
-    fn bind_for_visit(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         self.0.bind(0)
     }
 

@@ -1,4 +1,4 @@
-//! What the simulated nodes are configured to be.
+//! Configuration of the cores, replicants and brokers in the full-cluster simulation.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
@@ -24,12 +24,13 @@ use crate::runtime::NodeContext;
 use crate::tier::environment::environment;
 use quorate_checkers::rng::Rng;
 
-const CLUSTER: &str = "mesh";
+const CLUSTER_NAME: &str = "mesh";
 
-/// Derived once: that takes longer than much of a run, as it should.
-static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER));
+/// Key derived from the cluster's shared secret. Cached because key derivation is deliberately
+/// slow.
+static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
 
-pub fn core(process: &Process, neighbours: &Peers) -> NodeSettings {
+pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
     let machine = &process.machine;
     let snapshots = process.world.plan.snapshots;
     NodeSettings {
@@ -40,37 +41,37 @@ pub fn core(process: &Process, neighbours: &Peers) -> NodeSettings {
         version: String::from("sim"),
         cookie: Some(COOKIE.clone()),
         pki: None,
-        beginning: match machine.id {
-            1 => BootstrapMode::Alone,
-            _ => BootstrapMode::Told,
+        bootstrap_mode: match machine.id {
+            1 => BootstrapMode::SingleNode,
+            _ => BootstrapMode::Manual,
         },
         shards: 2,
         timing: Timing::DEFAULT,
         transport: transport(),
         environment: environment(),
-        courier: Arc::new(neighbours.clone()),
-        clients: Arc::new(|| None),
-        planted: process.world.planted,
-        tune: Box::new(move |config| CoreConfig {
+        forward_handler: Arc::new(peers.clone()),
+        client_count: Arc::new(|| None),
+        mutant: process.world.mutant,
+        adjust_config: Box::new(move |config| CoreConfig {
             compaction: CompactionConfig {
                 min_log_bytes: snapshots.min_log_bytes,
                 tail_entries: snapshots.tail_entries,
                 ..config.compaction
             },
-            hash_seed: NodeContext::current().draw(Rng::draw),
+            hash_seed: NodeContext::current().with_rng(Rng::next_u64),
             ..config
         }),
     }
 }
 
-pub fn replicant(process: &Process, neighbours: &Peers) -> ReplicantSettings {
+pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
     let machine = &process.machine;
     let cores = 1..=process.world.plan.cores;
-    let seeds = cores.map(|it| format!("{}:{PORT}", address(it)));
+    let core_addresses = cores.map(|core_id| format!("{}:{PORT}", address(core_id)));
     ReplicantSettings {
         name: machine.name(),
         cluster_name: cluster_name(),
-        places: watch::channel(Some(seeds.collect())).1,
+        discovered_cores: watch::channel(Some(core_addresses.collect())).1,
         advertise: vec![format!("{}:{PORT}", address(machine.id))],
         version: String::from("sim"),
         cookie: Some(COOKIE.clone()),
@@ -79,9 +80,9 @@ pub fn replicant(process: &Process, neighbours: &Peers) -> ReplicantSettings {
         timing: Timing::DEFAULT,
         transport: transport(),
         environment: environment(),
-        hash_seed: NodeContext::current().draw(Rng::draw),
-        heed: Arc::new(BrokerObserver::new(neighbours.clone())),
-        courier: Arc::new(neighbours.clone()),
+        hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+        observer: Arc::new(BrokerObserver::new(peers.clone())),
+        forward_handler: Arc::new(peers.clone()),
         clients: Arc::new(|| None),
     }
 }
@@ -96,33 +97,33 @@ pub fn broker(process: &Process) -> BrokerConfig {
             first_packet_timeout: Duration::from_secs(5),
             max_bytes_rate: None,
             max_messages_rate: None,
-            carrier: ListenerTransport::TCP,
+            transport: ListenerTransport::TCP,
         }],
         authentication: AuthenticationConfig::default(),
         limits: Limits::default(),
         max_partial_packet_bytes: 1 << 20,
         max_sessions: 1_000,
-        retained_bound: RetainedQuota {
+        retained_quota: RetainedQuota {
             messages: 1_000,
             bytes: 1 << 20,
         },
         shared_strategy: SharedStrategy::RoundRobin,
-        keeps_qos_0: false,
+        keep_qos_0: false,
         threads: process.world.plan.reactors,
         server_reference: None,
-        hash_seed: NodeContext::current().draw(Rng::draw),
+        hash_seed: NodeContext::current().with_rng(Rng::next_u64),
         drain_timeout: Duration::from_secs(1),
-        planted: process.world.planted,
+        mutant: process.world.mutant,
     }
 }
 
 fn cluster_name() -> ClusterName {
-    ClusterName::new(CLUSTER).unwrap_or_else(|error| panic!("{error}"))
+    ClusterName::new(CLUSTER_NAME).unwrap_or_else(|error| panic!("{error}"))
 }
 
 fn transport() -> TransportConfig {
     TransportConfig {
-        discovers_mtu: false,
+        enable_mtu_discovery: false,
         ..TransportConfig::default()
     }
 }

@@ -1,4 +1,4 @@
-//! What all machines and clients of one run share.
+//! State shared by the driver, machines and clients of one full-cluster simulation run.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -7,48 +7,51 @@ use std::time::Duration;
 use crate::mesh::event::Observation;
 use crate::mesh::oracle::Oracle;
 use crate::mesh::plan::MeshPlan;
-use crate::network::Weather;
+use crate::network::NetworkFaults;
 use crate::runtime::lock;
 use quorate_model::mutant::ActiveMutant;
 
 #[derive(Debug)]
 pub struct World {
     pub plan: MeshPlan,
-    pub planted: ActiveMutant,
+    /// The bug injected into every node, if any.
+    pub mutant: ActiveMutant,
+    /// Receives all events and checks the invariants.
     pub oracle: Mutex<Oracle>,
-    pub weather: Arc<Weather>,
-    load_is_over: AtomicBool,
-    /// Set when all nodes serve, if there is something to measure.
+    pub network_faults: Arc<NetworkFaults>,
+    load_finished: AtomicBool,
+    /// Set by the feed lag benchmark, once all nodes serve, to start its load generators.
     pub is_measuring: AtomicBool,
 }
 
 impl World {
-    pub fn new(plan: MeshPlan, planted: ActiveMutant, keeps_story: bool) -> Self {
+    pub fn new(plan: MeshPlan, mutant: ActiveMutant, log_events: bool) -> Self {
         Self {
-            oracle: Mutex::new(Oracle::new(keeps_story)),
-            load_is_over: AtomicBool::new(false),
-            weather: Arc::default(),
+            oracle: Mutex::new(Oracle::new(log_events)),
+            load_finished: AtomicBool::new(false),
+            network_faults: Arc::default(),
             is_measuring: AtomicBool::new(false),
             plan,
-            planted,
+            mutant,
         }
     }
 
-    pub fn observe(&self, machine: u64, what: Observation) {
-        lock(&self.oracle).observe(machine, what);
+    pub fn observe(&self, machine: u64, observation: Observation) {
+        lock(&self.oracle).observe(machine, observation);
     }
 
+    /// Records a violation of the named invariant.
     pub fn fail(&self, invariant: &'static str, detail: String) {
         lock(&self.oracle).fail(invariant, detail);
     }
 
-    pub fn is_loading(&self) -> bool {
-        !self.load_is_over.load(Ordering::Relaxed)
+    pub fn is_load_running(&self) -> bool {
+        !self.load_finished.load(Ordering::Relaxed)
     }
 
-    /// No more faults from here on, nor messages.
+    /// Marks the end of the stage in which load and faults are applied.
     pub fn end_load(&self) {
-        self.load_is_over.store(true, Ordering::Relaxed);
+        self.load_finished.store(true, Ordering::Relaxed);
     }
 
     pub fn set_time(&self, elapsed: Duration) {

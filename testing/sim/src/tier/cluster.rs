@@ -1,66 +1,70 @@
-//! Runs one tier plan: steps the simulation, applies wishes and faults, takes
-//! away the processes that traps have ended, and waits for the end of it all.
+//! Driver of the core membership simulation: executes one plan.
+//!
+//! It steps simulated time, applies the planned admin actions and faults, and kills processes that
+//! hit a crash point. It then heals all faults and waits for the cluster to settle (converge).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::fault::{Conditions, Fault, FaultKind};
-use crate::oracle::{NOTHING_PANICS, Violation};
+use crate::oracle::{NO_PANICS, Violation};
 use crate::panics;
 use crate::runtime::lock;
 use crate::simulation::{self, TICK};
+use crate::tier::admin_state::RotationStep;
 use crate::tier::convergence;
-use crate::tier::desk::Rotation;
+use crate::tier::coverage::TierCoverage;
 use crate::tier::event::Observation;
-use crate::tier::invariants::{BOUND, Record};
-use crate::tier::machine::{HOMES, Machine, address};
-use crate::tier::plan::{Goal, TierPlan, Trap, Wish};
-use crate::tier::reach::TierReach;
+use crate::tier::invariants::{RunSummary, SETTLE_TIMEOUT};
+use crate::tier::machine::{Machine, SUBNETS, address};
+use crate::tier::plan::{AdminAction, CrashPoint, Goal, TierPlan};
 use crate::tier::world::World;
 use quorate_checkers::rng::Rng;
 
-/// How often it is looked whether everything has settled.
-const WATCH: Duration = Duration::from_millis(50);
+/// Interval between convergence checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What came of one run.
+/// The result of one run.
 #[derive(Debug, Clone, Default)]
 pub struct TierOutcome {
     pub violation: Option<Violation>,
-    /// Equal for equal plans.
-    pub trace: u64,
-    pub events: u64,
+    /// Hash of all events. Runs of the same plan have the same hash.
+    pub trace_hash: u64,
+    pub event_count: u64,
     pub simulated: Duration,
-    pub settled: Option<Duration>,
-    pub reach: TierReach,
-    pub story: Vec<String>,
+    /// Time from the end of the faults until the cluster settled; `None` if it did not.
+    pub settle_time: Option<Duration>,
+    pub coverage: TierCoverage,
+    /// Human-readable events; empty unless requested.
+    pub event_log: Vec<String>,
 }
 
-/// Runs `plan` to its end or to the first broken promise.
-pub fn run(plan: &TierPlan, keeps_story: bool) -> TierOutcome {
-    let world = Arc::new(World::new(plan.clone(), keeps_story));
+/// Runs `plan` to its end or to the first invariant violation.
+pub fn run(plan: &TierPlan, log_events: bool) -> TierOutcome {
+    let world = Arc::new(World::new(plan.clone(), log_events));
     let mut cluster = Cluster::new(Arc::clone(&world));
-    let settled = cluster.run();
-    let record = Record {
-        settled,
-        unsettled: convergence::unsettled(&world, &cluster.machines),
-        finals: convergence::finals(&world, &cluster.machines),
+    let settle_time = cluster.run();
+    let summary = RunSummary {
+        settle_time,
+        pending_problems: convergence::pending_problems(&world, &cluster.machines),
+        final_states: convergence::final_states(&world, &cluster.machines),
     };
-    if let Err(detail) = lock(&world.log_book).check_order() {
-        world.fail("messages keep their order", detail);
+    if let Err(detail) = lock(&world.log_checker).check_order() {
+        world.fail("message log ordering", detail);
     }
     let mut oracle = lock(&world.oracle);
     if oracle.violation().is_none() {
-        oracle.conclude(&record);
+        oracle.check_final(&summary);
     }
     TierOutcome {
         violation: oracle.violation().cloned(),
-        trace: oracle.trace(),
-        events: oracle.events(),
+        trace_hash: oracle.trace_hash(),
+        event_count: oracle.event_count(),
         simulated: cluster.sim.elapsed(),
-        settled,
-        reach: oracle.reach.clone(),
-        story: oracle.story().to_vec(),
+        settle_time,
+        coverage: oracle.coverage.clone(),
+        event_log: oracle.event_log().to_vec(),
     }
 }
 
@@ -68,10 +72,12 @@ struct Cluster {
     world: Arc<World>,
     sim: turmoil::Sim<'static>,
     machines: Vec<Arc<Machine>>,
+    /// The faults currently in effect.
     conditions: Conditions,
-    /// The plan's and those that traps add.
+    /// The planned faults, plus the downtime of processes that hit a crash point.
     faults: Vec<Fault>,
-    wished: usize,
+    /// Index of the next planned admin action.
+    next_action: usize,
     rng: Rng,
 }
 
@@ -80,74 +86,78 @@ impl Cluster {
         let plan = &world.plan;
         let mut rng = Rng::derive(plan.seed, &[102]);
         let mut sim = simulation::build(&mut rng);
-        let made = plan
+        let new_machines = plan
             .machines()
             .into_iter()
-            .map(|id| Machine::new(id, plan.sync_ms));
-        let machines: Vec<Arc<Machine>> = made.map(Arc::new).collect();
+            .map(|id| Machine::new(id, plan.max_sync_ms));
+        let machines: Vec<Arc<Machine>> = new_machines.map(Arc::new).collect();
         for machine in &machines {
-            for home in HOMES {
+            for subnet in SUBNETS {
                 let (machine, world) = (Arc::clone(machine), Arc::clone(&world));
-                sim.host(address(machine.id, home), move || {
-                    Arc::clone(&machine).run(home, Arc::clone(&world))
+                sim.host(address(machine.id, subnet), move || {
+                    Arc::clone(&machine).run(subnet, Arc::clone(&world))
                 });
             }
         }
-        let inside = match plan.search {
+        let initial_members = match plan.discovery {
             Some(_) => plan.machines(),
             None => vec![1],
         };
-        let inside = inside.into_iter().map(|machine| (machine, Goal::Inside));
-        lock(&world.desk).goals.extend(inside);
+        let goals = initial_members
+            .into_iter()
+            .map(|machine| (machine, Goal::Member));
+        lock(&world.admin).goals.extend(goals);
         Self {
             faults: plan.faults.clone(),
             world,
             sim,
             machines,
             conditions: Conditions::default(),
-            wished: 0,
+            next_action: 0,
             rng,
         }
     }
 
-    /// How long it took to settle, if it came in time.
+    /// Returns how long the cluster took to settle after the faults, or `None` on a timeout or an
+    /// invariant violation.
     fn run(&mut self) -> Option<Duration> {
-        let load = Duration::from_millis(self.world.plan.load_ms);
-        while self.sim.elapsed() < load {
-            self.apply_wishes();
+        let load_duration = Duration::from_millis(self.world.plan.load_ms);
+        while self.sim.elapsed() < load_duration {
+            self.apply_admin_actions();
             self.apply_faults();
             if !self.step() {
                 return None;
             }
-            self.bury();
+            self.kill_crashed_processes();
         }
-        self.change_to(Conditions::default());
+        self.set_conditions(Conditions::default());
         self.restart_stopped();
         self.world.end_load();
-        self.tell(String::from("the faults are over"));
-        while self.sim.elapsed() <= load + BOUND {
+        self.log(String::from("the faults are over"));
+        while self.sim.elapsed() <= load_duration + SETTLE_TIMEOUT {
             if !self.step() {
                 return None;
             }
             let now_ms = self.sim.elapsed().as_millis();
-            let is_time = now_ms.is_multiple_of(WATCH.as_millis());
-            if is_time && convergence::unsettled(&self.world, &self.machines).is_empty() {
-                return Some(self.sim.elapsed().saturating_sub(load));
+            let is_check_due = now_ms.is_multiple_of(CHECK_INTERVAL.as_millis());
+            if is_check_due && convergence::pending_problems(&self.world, &self.machines).is_empty()
+            {
+                return Some(self.sim.elapsed().saturating_sub(load_duration));
             }
         }
         None
     }
 
-    /// One step of time; `false` once a promise is broken.
+    /// Advances the simulation by one tick. Returns `false` once an invariant has been violated.
     fn step(&mut self) -> bool {
         self.world.set_time(self.sim.elapsed());
-        let stepped = self.sim.step();
-        if let Some(detail) = panics::of_a_task() {
-            self.world.fail(NOTHING_PANICS, detail);
+        let step_result = self.sim.step();
+        if let Some(detail) = panics::first_panic() {
+            self.world.fail(NO_PANICS, detail);
         }
-        if let Err(error) = stepped {
+        if let Err(error) = step_result {
             let detail = format!("a node failed: {error}");
-            self.world.fail("nodes never stop by themselves", detail);
+            self.world.fail("no unexpected node exit", detail);
         }
         self.world.set_time(self.sim.elapsed());
         lock(&self.world.oracle).violation().is_none()
@@ -157,33 +167,35 @@ impl Cluster {
         self.sim.elapsed().as_millis() as u64
     }
 
-    fn apply_wishes(&mut self) {
+    fn apply_admin_actions(&mut self) {
         let world = Arc::clone(&self.world);
-        while let Some(intent) = world.plan.intents.get(self.wished) {
-            if intent.at_ms > self.now_ms() {
+        while let Some(scheduled) = world.plan.actions.get(self.next_action) {
+            if scheduled.at_ms > self.now_ms() {
                 return;
             }
-            self.wished += 1;
-            self.tell(format!("{:?}", intent.what));
-            let mut desk = lock(&world.desk);
-            match intent.what {
-                Wish::Stand { machine, goal } => {
-                    desk.goals.insert(machine, goal);
+            self.next_action += 1;
+            self.log(format!("{:?}", scheduled.action));
+            let mut admin = lock(&world.admin);
+            match scheduled.action {
+                AdminAction::SetGoal { machine, goal } => {
+                    admin.goals.insert(machine, goal);
                 }
-                Wish::Race(machines) => {
-                    desk.share_token(machines);
-                    desk.goals
-                        .extend(machines.map(|machine| (machine, Goal::Inside)));
+                AdminAction::JoinRace(machines) => {
+                    admin.share_token(machines);
+                    admin
+                        .goals
+                        .extend(machines.map(|machine| (machine, Goal::Member)));
                 }
-                Wish::ForceLeave { machine, then } => {
-                    desk.removals.push(self.machine(machine).name());
-                    desk.goals.insert(machine, then);
+                AdminAction::ForceLeave { machine, next_goal } => {
+                    admin.pending_removals.push(self.machine(machine).name());
+                    admin.goals.insert(machine, next_goal);
                 }
-                Wish::Rotate => desk.rotation = Some(Rotation::Begin),
-                Wish::Move { machine } => {
-                    // It is down by the plan; where the plan was shortened it is not.
+                AdminAction::RotateCa => admin.rotation = Some(RotationStep::Begin),
+                AdminAction::ChangeAddress { machine } => {
+                    // The plan takes the machine down first, but shrinking may have removed that
+                    // fault.
                     if self.conditions.down.contains(&machine) {
-                        self.machine(machine).move_away();
+                        self.machine(machine).switch_subnet();
                     }
                 }
             }
@@ -192,39 +204,39 @@ impl Cluster {
 
     fn apply_faults(&mut self) {
         let (now_ms, step_ms) = (self.now_ms(), TICK.as_millis() as u64);
-        let in_force: Vec<Fault> = self
+        let active: Vec<Fault> = self
             .faults
             .iter()
             .filter(|fault| fault.from_ms < now_ms + step_ms && now_ms < fault.to_ms)
             .cloned()
             .collect();
-        for fault in in_force.iter().filter(|fault| now_ms <= fault.from_ms) {
-            self.tell(fault.kind.to_string());
+        for fault in active.iter().filter(|fault| now_ms <= fault.from_ms) {
+            self.log(fault.kind.to_string());
             if let FaultKind::PowerLoss(machines) = &fault.kind {
                 machines.iter().for_each(|machine| self.cut_power(*machine));
             }
         }
-        let kinds = in_force.iter().map(|fault| &fault.kind);
-        let conditions = Conditions::of(&self.world.plan.machines(), kinds);
-        self.change_to(conditions);
+        let kinds = active.iter().map(|fault| &fault.kind);
+        let conditions = Conditions::from_faults(&self.world.plan.machines(), kinds);
+        self.set_conditions(conditions);
     }
 
     fn cut_power(&mut self, machine: u64) {
         self.crash(machine);
-        let (kept, written) = self.machine(machine).drive.lose_power(&mut self.rng);
+        let (survived, unsynced) = self.machine(machine).drive.lose_power(&mut self.rng);
         self.world
-            .observe(machine, Observation::PowerLost { kept, written });
+            .observe(machine, Observation::PowerLost { survived, unsynced });
     }
 
-    /// Takes away the processes that traps have ended, for a while.
-    fn bury(&mut self) {
-        for (machine, trap) in self.world.take_sprung() {
-            self.tell(format!("the trap at {:?} has sprung", trap.point));
-            let Trap {
+    /// Kills the processes that hit a crash point and keeps them down for the planned time.
+    fn kill_crashed_processes(&mut self) {
+        for (machine, crash_point) in self.world.take_triggered_crashes() {
+            self.log(format!("crash point {:?} triggered", crash_point.point));
+            let CrashPoint {
                 loses_power,
                 down_ms,
                 ..
-            } = trap;
+            } = crash_point;
             let now_ms = self.now_ms();
             self.faults.push(Fault {
                 from_ms: now_ms.saturating_sub(1),
@@ -239,34 +251,39 @@ impl Cluster {
         }
     }
 
-    /// Brings the world from the present conditions to others.
-    fn change_to(&mut self, next: Conditions) {
+    /// Applies the difference between the current fault conditions and `next`.
+    fn set_conditions(&mut self, next: Conditions) {
         if next == self.conditions {
             return;
         }
-        let now = std::mem::replace(&mut self.conditions, next.clone());
-        self.change_network(&now, &next);
+        let previous = std::mem::replace(&mut self.conditions, next.clone());
+        self.change_network(&previous, &next);
         for machine in &self.machines {
-            let sync_ms = next.slow_disks.get(&machine.id);
-            let sync_ms = sync_ms.unwrap_or(&self.world.plan.sync_ms);
-            machine.sync_ms.store(*sync_ms, Ordering::Relaxed);
+            let max_sync_ms = next.slow_disks.get(&machine.id);
+            let max_sync_ms = max_sync_ms.unwrap_or(&self.world.plan.max_sync_ms);
+            machine.max_sync_ms.store(*max_sync_ms, Ordering::Relaxed);
         }
-        for machine in next.paused.difference(&now.paused) {
+        for machine in next.paused.difference(&previous.paused) {
             self.machine(*machine).gate.close();
         }
-        for machine in now.paused.difference(&next.paused) {
+        for machine in previous.paused.difference(&next.paused) {
             self.machine(*machine).gate.open();
         }
-        for machine in next.down.difference(&now.down) {
+        for machine in next.down.difference(&previous.down) {
             self.crash(*machine);
         }
-        for machine in now.down.difference(&next.down) {
+        for machine in previous.down.difference(&next.down) {
             self.start(*machine);
         }
     }
 
-    fn change_network(&mut self, now: &Conditions, next: &Conditions) {
-        simulation::change_network(&self.sim, &self.world.weather, (now, next), paths);
+    fn change_network(&mut self, previous: &Conditions, next: &Conditions) {
+        simulation::apply_network_conditions(
+            &self.sim,
+            &self.world.network_faults,
+            (previous, next),
+            address_pairs,
+        );
     }
 
     fn crash(&mut self, id: u64) {
@@ -274,8 +291,8 @@ impl Cluster {
         if self.sim.is_host_running(machine.address()) {
             self.world.observe(id, Observation::Crashed);
         }
-        lock(&self.world.desk).members.remove(&id);
-        machine.forget_node();
+        lock(&self.world.admin).members.remove(&id);
+        machine.clear_node();
         self.sim.crash(machine.address());
         machine.gate.reset();
         if self.conditions.paused.contains(&id) {
@@ -290,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// The end of the faults restarts whatever they took down.
+    /// Restarts every machine that is still down.
     fn restart_stopped(&mut self) {
         let ids = self.world.plan.machines();
         ids.into_iter().for_each(|id| self.start(id));
@@ -300,16 +317,16 @@ impl Cluster {
         Arc::clone(&self.machines[id as usize - 1])
     }
 
-    fn tell(&self, what: String) {
+    fn log(&self, text: String) {
         self.world.set_time(self.sim.elapsed());
-        self.world.observe(0, Observation::Told { what });
+        self.world.observe(0, Observation::Log { text });
     }
 }
 
-/// All ways from one machine to the other.
-fn paths(from: u64, to: u64) -> impl Iterator<Item = (std::net::IpAddr, std::net::IpAddr)> {
-    let pairs = HOMES
+/// All address pairs from one machine to another, since each can be on either subnet.
+fn address_pairs(from: u64, to: u64) -> impl Iterator<Item = (std::net::IpAddr, std::net::IpAddr)> {
+    let pairs = SUBNETS
         .into_iter()
-        .flat_map(|one| HOMES.map(|other| (one, other)));
-    pairs.map(move |(one, other)| (address(from, one), address(to, other)))
+        .flat_map(|from_subnet| SUBNETS.map(|to_subnet| (from_subnet, to_subnet)));
+    pairs.map(move |(from_subnet, to_subnet)| (address(from, from_subnet), address(to, to_subnet)))
 }

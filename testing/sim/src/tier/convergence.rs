@@ -1,5 +1,5 @@
-//! Whether every node has come to what is wanted of it, and nothing is half
-//! done: seen from outside, when the faults are over.
+//! Convergence check of the core membership simulation. Inspects the nodes from outside after the
+//! faults: each must be in or out of the target cluster as planned, with no operation half done.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,102 +9,115 @@ use quorate_core::{CoreNode, MemberStage, Membership, Phase};
 use quorate_model::ids::{ClusterId, NodeId};
 
 use crate::runtime::lock;
-use crate::tier::event::Seat;
-use crate::tier::invariants::Final;
+use crate::tier::event::MemberRecord;
+use crate::tier::invariants::FinalState;
 use crate::tier::machine::Machine;
 use crate::tier::plan::Goal;
 use crate::tier::world::World;
 
-/// What is not as it should be yet; nothing once all has settled.
-pub fn unsettled(world: &World, machines: &[Arc<Machine>]) -> Vec<String> {
-    let desk = lock(&world.desk);
-    let Some(target) = desk.target else {
-        return vec![String::from("the first machine has formed no cluster")];
+/// Describes everything that has not converged yet. Empty once the cluster has settled.
+pub fn pending_problems(world: &World, machines: &[Arc<Machine>]) -> Vec<String> {
+    let admin = lock(&world.admin);
+    let Some(target) = admin.target_cluster else {
+        return vec![String::from("machine 1 has not formed a cluster")];
     };
-    let wanted = |machine: &&Arc<Machine>| desk.goal(machine.id) == Goal::Inside;
-    let inside: Vec<&Arc<Machine>> = machines.iter().filter(wanted).collect();
-    let ids: BTreeSet<NodeId> = inside.iter().filter_map(|it| id_in(it, target)).collect();
+    let should_be_member = |machine: &&Arc<Machine>| admin.goal(machine.id) == Goal::Member;
+    let members: Vec<&Arc<Machine>> = machines.iter().filter(should_be_member).collect();
+    let expected_ids: BTreeSet<NodeId> = members
+        .iter()
+        .filter_map(|machine| node_id_in(machine, target))
+        .collect();
     let mut problems = Vec::new();
     for machine in machines {
-        let problem = match (machine.node(), desk.goal(machine.id)) {
-            (None, _) => Err(String::from("does not run")),
-            (Some(node), Goal::Inside) => check_inside(&node, target, &ids),
-            (Some(node), Goal::Outside { .. }) => check_outside(&node, target),
+        let result = match (machine.node(), admin.goal(machine.id)) {
+            (None, _) => Err(String::from("is not running")),
+            (Some(node), Goal::Member) => check_member(&node, target, &expected_ids),
+            (Some(node), Goal::NonMember { .. }) => check_non_member(&node, target),
         };
-        let named = |problem| format!("machine {} {problem}", machine.id);
-        problems.extend(problem.err().map(named));
+        let with_machine = |problem| format!("machine {} {problem}", machine.id);
+        problems.extend(result.err().map(with_machine));
     }
-    if let Some(next) = desk.rotation {
-        problems.push(format!("the change of the authority waits for {next:?}"));
+    if let Some(step) = admin.rotation {
+        problems.push(format!("CA rotation is still waiting for step {step:?}"));
     }
     if problems.is_empty() {
-        problems.extend(disagreement(&inside));
-        problems.extend(lock(&world.log_book).unsettled());
+        problems.extend(find_disagreement(&members));
+        problems.extend(lock(&world.log_checker).find_unread());
     }
     problems
 }
 
-/// How each member of the target cluster ends.
-pub fn finals(world: &World, machines: &[Arc<Machine>]) -> Vec<Final> {
-    let desk = lock(&world.desk);
-    let target = desk.target;
+/// Collects the final state of each member of the target cluster.
+pub fn final_states(world: &World, machines: &[Arc<Machine>]) -> Vec<FinalState> {
+    let admin = lock(&world.admin);
+    let target = admin.target_cluster;
     let members = machines.iter().filter_map(|machine| {
         let node = machine.node()?;
         let cluster = node.identity().membership()?.cluster;
         let core = node.core().filter(|_| Some(cluster) == target)?;
-        Some(core.read_stale(|state| Final {
+        Some(core.read_stale(|state| FinalState {
             machine: machine.id,
             cluster,
             revision: state.revision().get(),
             digest: state.digest().get(),
-            held: {
-                let is_held = |key: &&String| state.view().setting(key) == Some(key);
-                desk.written.iter().filter(is_held).cloned().collect()
+            present_keys: {
+                let is_present = |key: &&String| state.view().setting(key) == Some(key);
+                admin
+                    .acked_keys
+                    .iter()
+                    .filter(is_present)
+                    .cloned()
+                    .collect()
             },
         }))
     });
-    members.map(|end| end.value).collect()
+    members.map(|read| read.value).collect()
 }
 
-fn id_in(machine: &Machine, cluster: ClusterId) -> Option<NodeId> {
+fn node_id_in(machine: &Machine, cluster: ClusterId) -> Option<NodeId> {
     let identity = machine.node()?.identity();
     let membership = identity.membership()?;
     (membership.cluster == cluster).then_some(membership.node)
 }
 
-fn check_inside(node: &CoreNode, target: ClusterId, ids: &BTreeSet<NodeId>) -> Result<(), String> {
-    let (membership, core) = settled_member(node)?;
+fn check_member(
+    node: &CoreNode,
+    target: ClusterId,
+    expected_ids: &BTreeSet<NodeId>,
+) -> Result<(), String> {
+    let (membership, core) = require_full_member(node)?;
     if membership.cluster != target {
         return Err(String::from("is not in the cluster"));
     }
-    check_group(node, &core, ids)?;
+    check_membership(node, &core, expected_ids)?;
     check_trust(&membership, &core)?;
     if node.is_up() {
         Ok(())
     } else {
-        Err(String::from("has not been announced"))
+        Err(String::from("has not been marked up"))
     }
 }
 
-fn check_outside(node: &CoreNode, target: ClusterId) -> Result<(), String> {
+/// A node outside the target cluster must be removed or form a single-node cluster.
+fn check_non_member(node: &CoreNode, target: ClusterId) -> Result<(), String> {
     if node.phase() == Phase::Removed {
         return Ok(());
     }
-    let (membership, core) = settled_member(node)?;
+    let (membership, core) = require_full_member(node)?;
     if membership.cluster == target {
         return Err(String::from("is still in the cluster"));
     }
-    check_group(node, &core, &BTreeSet::from([membership.node]))
+    check_membership(node, &core, &BTreeSet::from([membership.node]))
 }
 
-fn settled_member(node: &CoreNode) -> Result<(Membership, Core), String> {
+fn require_full_member(node: &CoreNode) -> Result<(Membership, Core), String> {
     let identity = node.identity();
     let phase = node.phase();
     match (identity.membership(), node.core()) {
         (Some(membership), Some(core))
             if phase == Phase::Member
                 && membership.stage == MemberStage::Member
-                && identity.joining.is_none() =>
+                && identity.pending_join.is_none() =>
         {
             Ok((membership.clone(), core))
         }
@@ -112,35 +125,50 @@ fn settled_member(node: &CoreNode) -> Result<(Membership, Core), String> {
     }
 }
 
-/// The voters, of the cluster and of its message log, the members and those who are wanted are
-/// the same, and nothing is under way.
-fn check_group(node: &CoreNode, core: &Core, ids: &BTreeSet<NodeId>) -> Result<(), String> {
+/// Checks that the member table and the voters of every Raft group (metadata and message log
+/// shards) equal `expected_ids`, and that no membership change is in progress.
+fn check_membership(
+    node: &CoreNode,
+    core: &Core,
+    expected_ids: &BTreeSet<NodeId>,
+) -> Result<(), String> {
     let shards = node.shards();
     if shards.is_empty() {
         return Err(String::from("has no message log"));
     }
-    for (number, metrics) in shards.iter().enumerate() {
-        check_voters(metrics, ids).map_err(|problem| format!("{problem}, in shard {number}"))?;
+    for (shard, metrics) in shards.iter().enumerate() {
+        check_voters(metrics, expected_ids)
+            .map_err(|problem| format!("{problem}, in shard {shard}"))?;
     }
-    check_voters(&core.metrics(), ids)?;
-    let seats: Vec<Seat> = core
-        .read_stale(|state| state.view().members().map(Seat::of).collect())
+    check_voters(&core.metrics(), expected_ids)?;
+    let members: Vec<MemberRecord> = core
+        .read_stale(|state| {
+            state
+                .view()
+                .members()
+                .map(MemberRecord::from_member)
+                .collect()
+        })
         .value;
-    let seated: BTreeSet<NodeId> = seats.iter().map(|seat| seat.id).collect();
-    let is_odd = |seat: &&Seat| seat.retiring || !seat.is_up;
-    if let Some(odd) = seats.iter().find(is_odd) {
-        return Err(format!("sees {odd:?}"));
+    let member_ids: BTreeSet<NodeId> = members.iter().map(|member| member.id).collect();
+    let is_unhealthy = |member: &&MemberRecord| member.retiring || !member.is_up;
+    if let Some(unhealthy) = members.iter().find(is_unhealthy) {
+        return Err(format!(
+            "sees a member that is down or retiring: {unhealthy:?}"
+        ));
     }
-    if seated != *ids {
-        return Err(format!("sees the members {seats:?}, wanted are {ids:?}"));
+    if member_ids != *expected_ids {
+        return Err(format!(
+            "has members {members:?}, expected {expected_ids:?}"
+        ));
     }
     Ok(())
 }
 
-fn check_voters(metrics: &CoreMetrics, ids: &BTreeSet<NodeId>) -> Result<(), String> {
-    if metrics.voters != *ids || metrics.is_joint || !metrics.learners.is_empty() {
+fn check_voters(metrics: &CoreMetrics, expected_ids: &BTreeSet<NodeId>) -> Result<(), String> {
+    if metrics.voters != *expected_ids || metrics.is_joint || !metrics.learners.is_empty() {
         return Err(format!(
-            "sees the voters {:?} (joint: {}) and the learners {:?}, wanted are {ids:?}",
+            "has voters {:?} (joint: {}) and learners {:?}, expected voters {expected_ids:?}",
             metrics.voters, metrics.is_joint, metrics.learners
         ));
     }
@@ -150,34 +178,43 @@ fn check_voters(metrics: &CoreMetrics, ids: &BTreeSet<NodeId>) -> Result<(), Str
     Ok(())
 }
 
-/// It trusts the authorities that the cluster has, and the newest made its certificate.
+/// Checks that the node trusts exactly the cluster's CAs and that the newest signed its
+/// certificate.
 fn check_trust(membership: &Membership, core: &Core) -> Result<(), String> {
-    let known = core.read_stale(|state| {
+    let cluster_cas = core.read_stale(|state| {
         let authorities = state.authorities();
-        let known = authorities.map(|(serial, known)| (serial, known.certificate.clone()));
-        known.collect::<Vec<_>>()
+        let certificates = authorities.map(|(serial, ca)| (serial, ca.certificate.clone()));
+        certificates.collect::<Vec<_>>()
     });
     let credentials = &membership.credentials;
     let mut trusted = credentials.authorities.clone();
     let signer = trusted.first().map(|(serial, _)| *serial);
     trusted.sort_unstable();
-    let newest = known.value.last().map(|(serial, _)| *serial);
-    if trusted == known.value && signer == newest {
+    let newest = cluster_cas.value.last().map(|(serial, _)| *serial);
+    if trusted == cluster_cas.value && signer == newest {
         Ok(())
     } else {
-        let known: Vec<u32> = known.value.iter().map(|(serial, _)| *serial).collect();
+        let cluster_cas: Vec<u32> = cluster_cas
+            .value
+            .iter()
+            .map(|(serial, _)| *serial)
+            .collect();
         Err(format!(
-            "has a certificate of authority {signer:?}, and the cluster has {known:?}"
+            "has a certificate from CA {signer:?}, but the cluster's CAs are {cluster_cas:?}"
         ))
     }
 }
 
-/// All members hold the same.
-fn disagreement(inside: &[&Arc<Machine>]) -> Option<String> {
-    let cores = inside.iter().filter_map(|machine| machine.node()?.core());
+/// Describes the problem unless the members have exactly one leader and the same applied revision.
+fn find_disagreement(members: &[&Arc<Machine>]) -> Option<String> {
+    let cores = members.iter().filter_map(|machine| machine.node()?.core());
     let metrics: Vec<_> = cores.map(|core| core.metrics()).collect();
-    let leaders = metrics.iter().filter(|it| it.role == Role::Leader).count();
-    let revisions: BTreeSet<_> = metrics.iter().map(|it| it.applied).collect();
-    (leaders != 1 || revisions.len() != 1)
-        .then(|| format!("there are {leaders} leaders and the revisions {revisions:?}"))
+    let leaders = metrics
+        .iter()
+        .filter(|metrics| metrics.role == Role::Leader)
+        .count();
+    let revisions: BTreeSet<_> = metrics.iter().map(|metrics| metrics.applied).collect();
+    (leaders != 1 || revisions.len() != 1).then(|| {
+        format!("expected one leader and one revision, found {leaders} leaders and {revisions:?}")
+    })
 }

@@ -1,4 +1,5 @@
-//! The clock, the tasks and the names that a simulated transport takes.
+//! Deterministic runtime, clock, resolver and random seeds for the QUIC transport of a simulated
+//! node. Used by both the core membership and the full-cluster simulation.
 
 use std::future::Future;
 use std::io;
@@ -17,29 +18,29 @@ use rustls::time_provider::TimeProvider;
 use crate::runtime::NodeContext;
 use quorate_checkers::rng::Rng;
 
-/// The environment of one process; its draws follow from the process's seed.
+/// Builds the transport environment of the current process, seeded from that process's RNG.
 pub fn environment() -> Environment {
     let context = NodeContext::current();
     let mut quic_seed = [0; 32];
     for chunk in quic_seed.chunks_mut(8) {
-        chunk.copy_from_slice(&context.draw(Rng::draw).to_le_bytes());
+        chunk.copy_from_slice(&context.with_rng(Rng::next_u64).to_le_bytes());
     }
     Environment {
         runtime: Arc::new(QuicRuntime),
         time: Arc::new(SimTime),
-        resolver: Arc::new(AddressesOnly),
-        seed: context.draw(Rng::draw),
+        resolver: Arc::new(LiteralResolver),
+        seed: context.with_rng(Rng::next_u64),
         quic_seed: Some(quic_seed),
     }
 }
 
-/// quinn on the simulated clock, its tasks within the node's context.
+/// A quinn runtime that uses simulated time and spawns tasks in the current node's context.
 #[derive(Debug)]
 struct QuicRuntime;
 
 impl quinn::Runtime for QuicRuntime {
-    fn new_timer(&self, until: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        TokioRuntime.new_timer(until)
+    fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(deadline)
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
@@ -55,7 +56,7 @@ impl quinn::Runtime for QuicRuntime {
     }
 }
 
-/// What time it is for certificates.
+/// Supplies the node's simulated wall clock for certificate validation.
 #[derive(Debug)]
 struct SimTime;
 
@@ -66,10 +67,11 @@ impl TimeProvider for SimTime {
     }
 }
 
+/// Parses `IP:port` literals and never queries DNS.
 #[derive(Debug)]
-struct AddressesOnly;
+struct LiteralResolver;
 
-impl Resolve for AddressesOnly {
+impl Resolve for LiteralResolver {
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let parsed = address.parse().map(|address| vec![address]);
         let parsed = parsed.map_err(|_| io::Error::from(io::ErrorKind::NotFound));

@@ -1,5 +1,7 @@
-//! What can be observed of a tier run, as one stream. Nothing in it depends on
-//! random bytes: ids are drawn from the seed, keys and digests are not hashed.
+//! Events that the nodes of the core membership simulation report for invariant checking.
+//!
+//! Events are hashed to verify that a seed always produces the same run, so their `Hash` must not
+//! depend on unseeded randomness such as keys and state digests.
 
 use std::hash::{Hash, Hasher};
 
@@ -10,61 +12,61 @@ use quorate_model::ids::{ClusterId, NodeId};
 
 #[derive(Debug, Clone, Hash)]
 pub struct Event {
-    /// Microseconds.
+    /// Simulated time in microseconds.
     pub at: u64,
-    /// 0 for what concerns no single machine.
+    /// The reporting machine, or 0 for events of the simulation driver.
     pub machine: u64,
-    pub what: Observation,
+    pub observation: Observation,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Observation {
-    /// A process begins.
-    Started { life: u64 },
-    /// The node gave up by itself.
+    /// A process started; `boot_count` is 1 for the machine's first.
+    Started { boot_count: u64 },
+    /// The node exited with an error.
     Stopped { error: String },
-    /// The process was ended from outside.
+    /// The process was killed by a fault.
     Crashed,
-    /// How many of the unsynced batches the machine kept.
-    PowerLost { kept: usize, written: usize },
-    /// The schedule or a person did something.
-    Told { what: String },
-    /// A node is at a step of a protocol.
-    Reached { point: String },
-    /// How a node stands, by its own account.
-    Stands {
+    /// The machine lost power; `survived` of its `unsynced` write batches were preserved.
+    PowerLost { survived: usize, unsynced: usize },
+    /// A progress message from the simulation driver or a simulated operator.
+    Log { text: String },
+    /// The node passed a fault point: a protocol step at which a crash can be injected.
+    FaultPointReached { point: String },
+    /// The node's own report of its phase and membership changed.
+    NodeStatus {
         phase: String,
         cluster: Option<ClusterId>,
         node: Option<NodeId>,
     },
-    /// An entry was applied, or a snapshot taken over.
-    Applied(Step),
-    /// A write was acknowledged.
-    Wrote {
+    /// The node applied a Raft entry or installed a snapshot.
+    Applied(AppliedState),
+    /// A write of the setting `key` was acknowledged.
+    WriteAcked {
         cluster: ClusterId,
         key: String,
         revision: u64,
     },
 }
 
-/// The replicated state of one node after one entry.
+/// A summary of a node's replicated state after it applied an entry or a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub struct AppliedState {
     pub cluster: ClusterId,
     pub revision: u64,
-    /// The node's own id in the cluster.
+    /// Digest of the complete replicated state.
     pub digest: u128,
-    pub is_restored: bool,
-    pub members: Vec<Seat>,
-    /// Who was removed, ever.
-    pub removed: Vec<NodeId>,
-    /// What the membership log got by this entry.
-    pub log: Vec<EventKind>,
+    pub is_from_snapshot: bool,
+    pub members: Vec<MemberRecord>,
+    /// The IDs of all nodes that were ever removed.
+    pub tombstones: Vec<NodeId>,
+    /// The events that this entry appended to the cluster's membership log.
+    pub membership_events: Vec<EventKind>,
 }
 
-/// A member as the state has it.
+/// A member as recorded in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Seat {
+pub struct MemberRecord {
     pub id: NodeId,
     pub name: NodeName,
     pub incarnation: u64,
@@ -73,8 +75,8 @@ pub struct Seat {
     pub addresses: Vec<String>,
 }
 
-impl Seat {
-    pub fn of(member: &Member) -> Self {
+impl MemberRecord {
+    pub fn from_member(member: &Member) -> Self {
         Self {
             id: member.id,
             name: member.name.clone(),
@@ -86,14 +88,15 @@ impl Seat {
     }
 }
 
-/// Tokens have random ids and states random keys; the rest is the seed's.
-impl Hash for Step {
+/// Omits the digest and the contents of the membership events, which include random keys and token
+/// IDs that do not derive from the seed.
+impl Hash for AppliedState {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.cluster.hash(hasher);
         self.revision.hash(hasher);
-        self.is_restored.hash(hasher);
+        self.is_from_snapshot.hash(hasher);
         self.members.hash(hasher);
-        self.removed.hash(hasher);
-        self.log.len().hash(hasher);
+        self.tombstones.hash(hasher);
+        self.membership_events.len().hash(hasher);
     }
 }

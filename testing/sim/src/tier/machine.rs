@@ -1,4 +1,5 @@
-//! A simulated machine: what outlives the processes on it.
+//! A host in the core membership simulation. It owns what survives a crash (disk, clock and network
+//! address) and gives the simulation driver access to the node that currently runs on it.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,38 +10,41 @@ use quorate_core::CoreNode;
 use quorate_model::cluster::node_name::NodeName;
 
 use crate::clock::SimClock;
-use crate::drive::Drive;
-use crate::runtime::{Gate, NodeContext, lock};
+use crate::machine_storage::MachineStorage;
+use crate::runtime::{NodeContext, PauseGate, lock};
 use crate::tier::process::Process;
 use crate::tier::world::World;
 use quorate_checkers::rng::Rng;
 
-/// A machine may move from the first of its addresses to the second and back.
-pub const HOMES: [u8; 2] = [0, 1];
+/// The subnets (third address octet) that a machine can move between. Each machine is registered as
+/// one turmoil host per subnet, of which only one runs at a time.
+pub const SUBNETS: [u8; 2] = [0, 1];
+/// The cluster transport port of every node.
 pub const PORT: u16 = 4370;
 
 pub struct Machine {
     pub id: u64,
-    pub gate: Arc<Gate>,
+    /// Closed while the machine is paused, which stops its tasks from being polled.
+    pub gate: Arc<PauseGate>,
     pub clock: Arc<SimClock>,
-    /// The longest a sync takes now.
-    pub sync_ms: AtomicU64,
-    home: AtomicU8,
-    lives: AtomicU64,
-    pub drive: Drive,
+    /// The current maximum duration of a disk sync.
+    pub max_sync_ms: AtomicU64,
+    subnet: AtomicU8,
+    boot_count: AtomicU64,
+    pub drive: MachineStorage,
     node: Mutex<Option<CoreNode>>,
 }
 
 impl Machine {
-    pub fn new(id: u64, sync_ms: u64) -> Self {
+    pub fn new(id: u64, max_sync_ms: u64) -> Self {
         Self {
             id,
             gate: Arc::default(),
             clock: Arc::default(),
-            sync_ms: AtomicU64::new(sync_ms),
-            home: AtomicU8::new(HOMES[0]),
-            lives: AtomicU64::new(0),
-            drive: Drive::default(),
+            max_sync_ms: AtomicU64::new(max_sync_ms),
+            subnet: AtomicU8::new(SUBNETS[0]),
+            boot_count: AtomicU64::new(0),
+            drive: MachineStorage::default(),
             node: Mutex::default(),
         }
     }
@@ -51,16 +55,16 @@ impl Machine {
     }
 
     pub fn address(&self) -> IpAddr {
-        address(self.id, self.home.load(Ordering::Relaxed))
+        address(self.id, self.subnet.load(Ordering::Relaxed))
     }
 
-    /// Where the next process will be found.
-    pub fn move_away(&self) {
-        let home = self.home.load(Ordering::Relaxed);
-        self.home.store(HOMES[1] - home, Ordering::Relaxed);
+    /// Moves the machine to the other subnet, where its next process will start.
+    pub fn switch_subnet(&self) {
+        let subnet = self.subnet.load(Ordering::Relaxed);
+        self.subnet.store(SUBNETS[1] - subnet, Ordering::Relaxed);
     }
 
-    /// The running node, if the process runs.
+    /// The running node, or `None` if the process is down.
     pub fn node(&self) -> Option<CoreNode> {
         lock(&self.node).clone()
     }
@@ -69,28 +73,29 @@ impl Machine {
         lock(&self.node).replace(node);
     }
 
-    /// The process is gone.
-    pub fn forget_node(&self) {
+    /// Records that the process has exited.
+    pub fn clear_node(&self) {
         lock(&self.node).take();
     }
 
-    /// One life of the process, if this machine lives here now.
-    pub async fn run(self: Arc<Self>, home: u8, world: Arc<World>) -> turmoil::Result {
-        if self.home.load(Ordering::Relaxed) != home {
+    /// Starts a process and runs it until it exits. Returns at once if the machine is not on
+    /// `subnet`.
+    pub async fn run(self: Arc<Self>, subnet: u8, world: Arc<World>) -> turmoil::Result {
+        if self.subnet.load(Ordering::Relaxed) != subnet {
             return Ok(());
         }
-        let life = self.lives.fetch_add(1, Ordering::Relaxed) + 1;
-        let rng = Rng::derive(world.plan.seed, &[1, self.id, life]);
+        let boot_count = self.boot_count.fetch_add(1, Ordering::Relaxed) + 1;
+        let rng = Rng::derive(world.plan.seed, &[1, self.id, boot_count]);
         let context = NodeContext::new(rng, Arc::clone(&self.gate));
         let context = context.with_clock(Arc::clone(&self.clock));
         let process = Arc::new(Process::new(self, context.clone(), world));
-        context.scope(process.run(life)).await
+        context.scope(process.run(boot_count)).await
     }
 }
 
-/// The host name and the address of a machine in turmoil.
-pub fn address(machine: u64, home: u8) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(192, 168, home, machine as u8))
+/// The machine's IP address on `subnet`, which is also its host name in turmoil.
+pub fn address(machine: u64, subnet: u8) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::new(192, 168, subnet, machine as u8))
 }
 
 impl fmt::Debug for Machine {

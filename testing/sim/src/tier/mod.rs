@@ -1,34 +1,38 @@
-//! Whole core nodes on the simulated network: QUIC and TLS as they are, over
-//! datagrams that get lost; identities on disks that lose power; people who
-//! join, remove and move nodes, and change the certificate authority, meanwhile.
+//! The core membership simulation (`--tier`): complete core nodes, with real QUIC and TLS, run on a
+//! lossy simulated network (turmoil) and on disks that lose power. Meanwhile simulated operators
+//! add, remove and move nodes and rotate the certificate authority. A seed determines the whole
+//! run.
 //!
-//! ```text
-//! seed -> plan -> cluster: steps turmoil, applies faults, springs traps
-//!                   |
-//!                 machine -> process: CoreNode, operator, clerk, rotator, writer
-//!                   |                    | events
-//!                 identity, stores     oracle: trace, invariants
-//! ```
+//! - `plan` generates the admin actions, faults and crash points from a seed; `cluster` executes
+//!   the plan and uses `convergence` to decide when the cluster has recovered.
+//! - `machine` is a host that survives crashes and `process` is the node running on it, configured
+//!   by `settings`, `environment`, `socket` and `discovery`. `world` holds the shared state.
+//! - `operator`, `admin_client` and `ca_rotator` administer the nodes, coordinated by
+//!   `admin_state`.
+//! - `settings_workload` and `log_workload` generate writes; `log_checker` verifies the message
+//!   log.
+//! - Each node's `observer` reports an `event` stream to the `oracle`, which counts `coverage` and
+//!   checks the `invariants`.
 
-pub mod clerk;
+pub mod admin_client;
+pub mod admin_state;
+pub mod ca_rotator;
 pub mod cluster;
 pub mod convergence;
-pub mod desk;
+pub mod coverage;
+pub mod discovery;
 pub mod environment;
 pub mod event;
-pub mod guide;
 pub mod invariants;
-pub mod log_book;
+pub mod log_checker;
+pub mod log_workload;
 pub mod machine;
 pub mod observer;
 pub mod operator;
 pub mod oracle;
 pub mod plan;
 pub mod process;
-pub mod reach;
-pub mod rotator;
-pub mod scribe;
 pub mod settings;
+pub mod settings_workload;
 pub mod socket;
 pub mod world;
-pub mod writer;

@@ -1,4 +1,5 @@
-//! Watches the replicated state of one process's lives.
+//! Apply hook of a node in the core membership simulation. Reports the replicated state to the
+//! oracle, for invariant checking, after every applied entry and installed snapshot.
 
 use std::sync::Arc;
 
@@ -6,11 +7,11 @@ use quorate_core::ApplyObserver;
 use quorate_model::state::ClusterState;
 use quorate_model::state::reply::Applied;
 
-use crate::tier::event::{Observation, Seat, Step};
+use crate::tier::event::{AppliedState, MemberRecord, Observation};
 use crate::tier::process::Process;
 
-/// Entries between two full checks of a state, which take time.
-const VALIDATE_EVERY: u64 = 64;
+/// Number of entries between full validations of the state, which are expensive.
+const VALIDATE_INTERVAL: u64 = 64;
 
 pub struct Observer {
     process: Arc<Process>,
@@ -21,34 +22,40 @@ impl Observer {
         Self { process }
     }
 
-    fn observe(&self, state: &ClusterState, is_restored: bool) {
+    fn report(&self, state: &ClusterState, is_from_snapshot: bool) {
         let Some(cluster) = state.view().cluster() else {
             return;
         };
         let revision = state.revision();
-        let log = state.events().filter(|(at, _)| *at == revision);
-        self.process.observe(Observation::Applied(Step {
+        let new_events = state
+            .events()
+            .filter(|(event_revision, _)| *event_revision == revision);
+        self.process.observe(Observation::Applied(AppliedState {
             cluster: cluster.id,
             revision: revision.get(),
             digest: state.digest().get(),
-            is_restored,
-            members: state.view().members().map(Seat::of).collect(),
-            removed: state.tombstones().collect(),
-            log: log.map(|(_, event)| event.what.clone()).collect(),
+            is_from_snapshot,
+            members: state
+                .view()
+                .members()
+                .map(MemberRecord::from_member)
+                .collect(),
+            tombstones: state.tombstones().collect(),
+            membership_events: new_events.map(|(_, event)| event.kind.clone()).collect(),
         }));
     }
 }
 
 impl ApplyObserver for Observer {
     fn applied(&self, state: &ClusterState, _: Option<&Applied>) {
-        if state.revision().get().is_multiple_of(VALIDATE_EVERY) {
+        if state.revision().get().is_multiple_of(VALIDATE_INTERVAL) {
             state.validate();
         }
-        self.observe(state, false);
+        self.report(state, false);
     }
 
     fn restored(&self, state: &ClusterState) {
         state.validate();
-        self.observe(state, true);
+        self.report(state, true);
     }
 }

@@ -1,5 +1,5 @@
-//! The person who looks after one machine: wants it in the cluster or out of
-//! it, and tries again as people do.
+//! Simulated operator of one machine in the core membership simulation. It issues join, leave and
+//! init commands until the node's membership matches the planned goal, retrying as a person would.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use crate::tier::event::Observation;
 use crate::tier::plan::Goal;
 use crate::tier::process::Process;
 
-const LOOK: Duration = Duration::from_millis(50);
-const RETRY: Duration = Duration::from_millis(500);
-const TOKEN_LOOKS: usize = 100;
-const PATIENCE_LOOKS: usize = 200;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_TOKEN_POLLS: usize = 100;
+const MAX_OPERATION_POLLS: usize = 200;
 
 pub struct Operator {
     process: Arc<Process>,
     node: CoreNode,
-    shown: Option<Observation>,
+    last_status: Option<Observation>,
 }
 
 impl Operator {
@@ -30,193 +30,209 @@ impl Operator {
         Self {
             process,
             node,
-            shown: None,
+            last_status: None,
         }
     }
 
     pub async fn run(mut self) {
         loop {
-            tokio::time::sleep(LOOK).await;
-            let is_inside = self.publish();
-            if self.process.world.plan.search.is_some() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let is_member = self.report_status();
+            if self.process.world.plan.discovery.is_some() {
                 continue;
             }
-            let goal = lock(&self.process.world.desk).goal(self.process.machine.id);
+            let goal = lock(&self.process.world.admin).goal(self.process.machine.id);
             match (self.node.phase(), goal) {
                 (Phase::Joining, _) => {
-                    self.lose_patience().await;
+                    self.supervise_join().await;
                 }
                 (Phase::Leaving, _) => {}
-                (_, Goal::Inside) if !is_inside => self.join().await,
-                (Phase::Member, Goal::Outside { .. }) if is_inside => self.leave().await,
-                (Phase::Removed, Goal::Outside { reforms: true }) => self.form().await,
+                (_, Goal::Member) if !is_member => self.join().await,
+                (Phase::Member, Goal::NonMember { .. }) if is_member => self.leave().await,
+                (
+                    Phase::Removed,
+                    Goal::NonMember {
+                        forms_own_cluster: true,
+                    },
+                ) => self.form_cluster().await,
                 _ => {}
             }
         }
     }
 
-    /// Writes down how the node stands; says whether it is in the cluster.
-    fn publish(&mut self) -> bool {
+    /// Publishes the node's status to the shared admin state and the oracle. Returns whether the
+    /// node is a member of the target cluster.
+    fn report_status(&mut self) -> bool {
         let identity = self.node.identity();
-        let id = self.process.machine.id;
+        let machine_id = self.process.machine.id;
         let membership = identity.membership();
-        let mut desk = lock(&self.process.world.desk);
-        if self.process.world.plan.search.is_some()
-            && let Some(found) = membership.map(|membership| membership.cluster)
-            && *desk.target.get_or_insert(found) != found
+        let mut admin = lock(&self.process.world.admin);
+        if self.process.world.plan.discovery.is_some()
+            && let Some(cluster) = membership.map(|membership| membership.cluster)
+            && *admin.target_cluster.get_or_insert(cluster) != cluster
         {
-            let detail = format!("machine {id} is in {found}, others in {:?}", desk.target);
+            let detail = format!(
+                "machine {machine_id} is in cluster {cluster}, others are in {:?}",
+                admin.target_cluster
+            );
             self.process
                 .world
-                .fail("first starts make one cluster", detail);
+                .fail("bootstrap forms one cluster", detail);
         }
-        let settled = membership.filter(|membership| membership.stage == MemberStage::Member);
-        if id == 1 && desk.target.is_none() {
-            desk.target = settled.map(|membership| membership.cluster);
+        let full_membership =
+            membership.filter(|membership| membership.stage == MemberStage::Member);
+        if machine_id == 1 && admin.target_cluster.is_none() {
+            admin.target_cluster = full_membership.map(|membership| membership.cluster);
         }
-        let is_inside = settled.is_some_and(|it| desk.target == Some(it.cluster));
-        if is_inside {
+        let is_member = full_membership
+            .is_some_and(|membership| admin.target_cluster == Some(membership.cluster));
+        if is_member {
             let address = self.process.machine.address();
             let port = super::machine::PORT;
-            desk.members.insert(id, format!("{address}:{port}"));
+            admin
+                .members
+                .insert(machine_id, format!("{address}:{port}"));
         } else {
-            desk.members.remove(&id);
+            admin.members.remove(&machine_id);
         }
-        drop(desk);
-        let shown = Observation::Stands {
+        drop(admin);
+        let status = Observation::NodeStatus {
             phase: format!("{:?}", self.node.phase()),
-            cluster: membership.map(|it| it.cluster),
-            node: membership.map(|it| it.node),
+            cluster: membership.map(|membership| membership.cluster),
+            node: membership.map(|membership| membership.node),
         };
-        if self.shown.as_ref() != Some(&shown) {
-            self.process.observe(shown.clone());
-            self.shown = Some(shown);
+        if self.last_status.as_ref() != Some(&status) {
+            self.process.observe(status.clone());
+            self.last_status = Some(status);
         }
-        is_inside
+        is_member
     }
 
-    /// For a join that gets no answer for long another core is named, and then it is
-    /// given up. The cluster may have admitted the node, so it has to be removed there.
-    /// The same for a node that has been admitted and finds nobody: those it knows may
-    /// all have left while it was down.
-    async fn lose_patience(&self) {
-        for look in 0..PATIENCE_LOOKS {
-            tokio::time::sleep(LOOK).await;
+    /// Waits for a join in progress. Halfway to the timeout it suggests another core; at the
+    /// timeout it aborts the join and queues the node's removal, because the cluster may already
+    /// have admitted it.
+    ///
+    /// The abort also covers an admitted node that reaches no core, because all the cores it knows
+    /// left while it was down.
+    async fn supervise_join(&self) {
+        for poll in 0..MAX_OPERATION_POLLS {
+            tokio::time::sleep(POLL_INTERVAL).await;
             if self.node.phase() != Phase::Joining {
                 return;
             }
-            let is_asking = self.node.identity().joining.is_some();
-            if is_asking && look == PATIENCE_LOOKS / 2 {
-                self.name_another().await;
+            let is_awaiting_admission = self.node.identity().pending_join.is_some();
+            if is_awaiting_admission && poll == MAX_OPERATION_POLLS / 2 {
+                self.suggest_another_core().await;
             }
         }
-        self.tell(String::from("gives up joining"));
+        self.log(String::from("aborts its join"));
         if self.node.leave().await.is_ok() {
-            self.wait().await;
+            self.wait_for_operation().await;
             let machine = &self.process.machine;
-            lock(&self.process.world.desk).give_up(machine.id, machine.name());
+            lock(&self.process.world.admin).record_aborted_join(machine.id, machine.name());
         }
     }
 
-    async fn name_another(&self) {
+    async fn suggest_another_core(&self) {
         let members: Vec<String> = {
-            let desk = lock(&self.process.world.desk);
-            desk.members.values().cloned().collect()
+            let admin = lock(&self.process.world.admin);
+            admin.members.values().cloned().collect()
         };
         if members.is_empty() {
             return;
         }
-        let core = NodeContext::current().draw(|rng| rng.pick(&members).clone());
-        self.tell(format!("says that {core} could be asked too"));
-        let order = JoinOptions {
+        let core = NodeContext::current().with_rng(|rng| rng.pick(&members).clone());
+        self.log(format!("also tries to join through {core}"));
+        let options = JoinOptions {
             core,
             token: None,
             may_wipe: true,
         };
-        if let Err(error) = self.node.join(order).await {
-            self.tell(format!("cannot add to the join: {error}"));
+        if let Err(error) = self.node.join(options).await {
+            self.log(format!("cannot add a core to the join: {error}"));
         }
     }
 
     async fn join(&self) {
-        let Some((slot, core)) = self.choose_core() else {
-            return tokio::time::sleep(RETRY).await;
+        let Some((request_id, core)) = self.prepare_join() else {
+            return tokio::time::sleep(RETRY_DELAY).await;
         };
-        for _ in 0..TOKEN_LOOKS {
-            let token = lock(&self.process.world.desk).token(slot);
+        for _ in 0..MAX_TOKEN_POLLS {
+            let token = lock(&self.process.world.admin).token(request_id);
             let Some(token) = token else {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
-            let order = JoinOptions {
+            let options = JoinOptions {
                 core: core.clone(),
                 token: Some(token),
                 may_wipe: true,
             };
-            self.tell(format!("asks {core} to let it in, with token {slot}"));
-            if let Err(error) = self.node.join(order).await {
-                self.tell(format!("cannot join: {error}"));
+            self.log(format!("joins through {core} with token {request_id}"));
+            if let Err(error) = self.node.join(options).await {
+                self.log(format!("cannot join: {error}"));
             }
-            return self.wait().await;
+            return self.wait_for_operation().await;
         }
-        self.tell(format!("got no token {slot}"));
+        self.log(format!("timed out waiting for token {request_id}"));
     }
 
-    /// A member to ask, and the token to show; another member makes the token.
-    fn choose_core(&self) -> Option<(u64, String)> {
-        let mut desk = lock(&self.process.world.desk);
-        let members: Vec<u64> = desk.members.keys().copied().collect();
+    /// Requests a token from a random member and independently picks a member to join through.
+    /// Returns the token request ID and that member's address.
+    fn prepare_join(&self) -> Option<(u64, String)> {
+        let mut admin = lock(&self.process.world.admin);
+        let members: Vec<u64> = admin.members.keys().copied().collect();
         if members.is_empty() {
             return None;
         }
-        let (issuer, asked) =
-            NodeContext::current().draw(|rng| (*rng.pick(&members), *rng.pick(&members)));
-        let slot = desk.order_token(self.process.machine.id, issuer);
-        Some((slot, desk.members[&asked].clone()))
+        let (issuer, contact) =
+            NodeContext::current().with_rng(|rng| (*rng.pick(&members), *rng.pick(&members)));
+        let request_id = admin.request_token(self.process.machine.id, issuer);
+        Some((request_id, admin.members[&contact].clone()))
     }
 
     async fn leave(&self) {
-        self.tell(String::from("is to leave"));
+        self.log(String::from("starts leaving"));
         if let Err(error) = self.node.leave().await {
-            self.tell(format!("cannot leave: {error}"));
+            self.log(format!("cannot leave: {error}"));
         }
-        self.wait().await;
+        self.wait_for_operation().await;
     }
 
-    async fn form(&self) {
-        self.tell(String::from("is to form a cluster of its own"));
+    async fn form_cluster(&self) {
+        self.log(String::from("forms a new cluster"));
         if let Err(error) = self.node.init().await {
-            self.tell(format!("cannot form a cluster: {error}"));
+            self.log(format!("cannot form a cluster: {error}"));
         }
     }
 
-    /// For the end of what was begun, and a moment more.
-    async fn wait(&self) {
-        for _ in 0..PATIENCE_LOOKS {
+    /// Waits for the current join or leave to finish, logs its outcome and pauses before any retry.
+    async fn wait_for_operation(&self) {
+        for _ in 0..MAX_OPERATION_POLLS {
             if !matches!(self.node.phase(), Phase::Joining | Phase::Leaving) {
                 break;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let outcome = self.node.watch_work().borrow().clone();
-        if let Some(outcome) = outcome.and_then(|work| work.outcome) {
+        let outcome = self.node.watch_operation().borrow().clone();
+        if let Some(outcome) = outcome.and_then(|operation| operation.outcome) {
             if outcome.as_ref().is_err_and(is_name_taken) {
                 let machine = &self.process.machine;
-                lock(&self.process.world.desk).clear_name(machine.id, machine.name());
+                lock(&self.process.world.admin).release_name(machine.id, machine.name());
             }
-            let outcome = outcome.unwrap_or_else(|error| format!("nothing done: {error}"));
-            self.tell(outcome);
+            let outcome = outcome.unwrap_or_else(|error| format!("operation failed: {error}"));
+            self.log(outcome);
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 
-    fn tell(&self, what: String) {
-        self.process.observe(Observation::Told { what });
+    fn log(&self, text: String) {
+        self.process.observe(Observation::Log { text });
     }
 }
 
 fn is_name_taken(error: &OperationError) -> bool {
-    let OperationError::Join(JoinError::Asking(AdmissionError::Refused { refusal, .. })) = error
+    let OperationError::Join(JoinError::Admission(AdmissionError::Refused { refusal, .. })) = error
     else {
         return false;
     };

@@ -1,56 +1,59 @@
-//! Sees every event of a tier run and knows what must not happen.
+//! Test oracle of the core membership simulation: receives every event, updates the coverage
+//! counters and checks the invariants. Only the first violation is kept.
 
 use std::hash::Hash;
 use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::oracle::{NOTHING_PANICS, Violation};
+use crate::oracle::{NO_PANICS, Violation};
 use crate::panics;
+use crate::tier::coverage::TierCoverage;
 use crate::tier::event::{Event, Observation};
-use crate::tier::invariants::{self, Invariant, Record};
-use crate::tier::reach::TierReach;
+use crate::tier::invariants::{self, Invariant, RunSummary};
 
 #[derive(Debug)]
 pub struct Oracle {
-    pub reach: TierReach,
+    pub coverage: TierCoverage,
     invariants: Vec<Box<dyn Invariant>>,
     violation: Option<Violation>,
-    trace: Trace,
-    events: u64,
-    /// What happened, when somebody wants to read it.
-    story: Option<Vec<String>>,
-    /// The time between two steps of the simulation, when no node runs.
-    outside: u64,
+    trace_hasher: TraceHasher,
+    event_count: u64,
+    /// Human-readable events; `None` unless requested.
+    event_log: Option<Vec<String>>,
+    /// The time set by the simulation driver, in microseconds. Used between steps, when turmoil's
+    /// clock is unavailable.
+    driver_time: u64,
 }
 
+/// Running hash of all events, used to verify that a seed always produces the same run.
 #[derive(Default)]
-struct Trace(Xxh3);
+struct TraceHasher(Xxh3);
 
 impl Oracle {
-    pub fn new(keeps_story: bool) -> Self {
+    pub fn new(log_events: bool) -> Self {
         Self {
-            reach: TierReach::default(),
+            coverage: TierCoverage::default(),
             invariants: invariants::all(),
             violation: None,
-            trace: Trace::default(),
-            events: 0,
-            story: keeps_story.then(Vec::new),
-            outside: 0,
+            trace_hasher: TraceHasher::default(),
+            event_count: 0,
+            event_log: log_events.then(Vec::new),
+            driver_time: 0,
         }
     }
 
-    pub fn observe(&mut self, machine: u64, what: Observation) {
+    pub fn observe(&mut self, machine: u64, observation: Observation) {
         let event = Event {
             at: self.now(),
             machine,
-            what,
+            observation,
         };
-        event.hash(&mut self.trace.0);
-        self.events += 1;
-        self.reach.observe(&event);
-        if let Some(story) = &mut self.story {
-            story.extend(tell(&event));
+        event.hash(&mut self.trace_hasher.0);
+        self.event_count += 1;
+        self.coverage.observe(&event);
+        if let Some(event_log) = &mut self.event_log {
+            event_log.extend(format_event(&event));
         }
         for invariant in &mut self.invariants {
             if let Err(detail) = invariant.observe(&event) {
@@ -65,13 +68,14 @@ impl Oracle {
     }
 
     pub fn set_time(&mut self, elapsed: Duration) {
-        self.outside = elapsed.as_micros() as u64;
+        self.driver_time = elapsed.as_micros() as u64;
     }
 
+    /// Records a violation that was detected outside the oracle.
     pub fn fail(&mut self, invariant: &'static str, detail: String) {
         let at = self.now();
-        // A node that stops because it panicked is told as the panic.
-        let panicked = panics::of_a_task().map(|panic| (NOTHING_PANICS, panic));
+        // If a task panicked, report the panic: it is the root cause.
+        let panicked = panics::first_panic().map(|panic| (NO_PANICS, panic));
         let (invariant, detail) = panicked.unwrap_or((invariant, detail));
         self.violation.get_or_insert(Violation {
             at,
@@ -80,11 +84,11 @@ impl Oracle {
         });
     }
 
-    /// The checks that need the whole run.
-    pub fn conclude(&mut self, record: &Record) {
+    /// Runs the checks that need the complete run.
+    pub fn check_final(&mut self, summary: &RunSummary) {
         let at = self.now();
         for invariant in &mut self.invariants {
-            if let Err(detail) = invariant.conclude(record) {
+            if let Err(detail) = invariant.check_final(summary) {
                 let invariant = invariant.name();
                 self.violation.get_or_insert(Violation {
                     at,
@@ -99,40 +103,41 @@ impl Oracle {
         self.violation.as_ref()
     }
 
-    pub fn trace(&self) -> u64 {
-        self.trace.0.digest()
+    pub fn trace_hash(&self) -> u64 {
+        self.trace_hasher.0.digest()
     }
 
-    pub fn events(&self) -> u64 {
-        self.events
+    pub fn event_count(&self) -> u64 {
+        self.event_count
     }
 
-    pub fn story(&self) -> &[String] {
-        self.story.as_deref().unwrap_or_default()
+    pub fn event_log(&self) -> &[String] {
+        self.event_log.as_deref().unwrap_or_default()
     }
 
     fn now(&self) -> u64 {
-        turmoil::sim_elapsed().map_or(self.outside, |elapsed| elapsed.as_micros() as u64)
+        turmoil::sim_elapsed().map_or(self.driver_time, |elapsed| elapsed.as_micros() as u64)
     }
 }
 
-impl std::fmt::Debug for Trace {
+impl std::fmt::Debug for TraceHasher {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "Trace({:016x})", self.0.digest())
+        write!(formatter, "TraceHasher({:016x})", self.0.digest())
     }
 }
 
-fn tell(event: &Event) -> Option<String> {
-    let what = match &event.what {
-        Observation::Started { life } => format!("starts for the {life}. time"),
+/// Formats an event for the event log, or returns `None` for routine events.
+fn format_event(event: &Event) -> Option<String> {
+    let text = match &event.observation {
+        Observation::Started { boot_count } => format!("starts (boot {boot_count})"),
         Observation::Stopped { error } => format!("stops: {error}"),
         Observation::Crashed => String::from("is killed"),
-        Observation::PowerLost { kept, written } => {
-            format!("loses power and keeps {kept} of {written} unsynced batches")
+        Observation::PowerLost { survived, unsynced } => {
+            format!("loses power and keeps {survived} of {unsynced} unsynced batches")
         }
-        Observation::Told { what } => what.clone(),
-        Observation::Reached { point } => format!("reaches {point}"),
-        Observation::Stands {
+        Observation::Log { text } => text.clone(),
+        Observation::FaultPointReached { point } => format!("reaches {point}"),
+        Observation::NodeStatus {
             phase,
             cluster,
             node,
@@ -140,18 +145,22 @@ fn tell(event: &Event) -> Option<String> {
             (Some(cluster), Some(node)) => format!("is {phase}, node {node} of {cluster}"),
             _ => format!("is {phase}"),
         },
-        Observation::Applied(step) if step.is_restored => {
-            format!("takes over a snapshot of revision {}", step.revision)
+        Observation::Applied(state) if state.is_from_snapshot => {
+            format!("installs a snapshot at revision {}", state.revision)
         }
-        Observation::Applied(step) if !step.log.is_empty() => {
-            let log: Vec<String> = step.log.iter().map(ToString::to_string).collect();
-            format!("applies {}: {}", step.revision, log.join("; "))
+        Observation::Applied(state) if !state.membership_events.is_empty() => {
+            let events: Vec<String> = state
+                .membership_events
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            format!("applies revision {}: {}", state.revision, events.join("; "))
         }
-        Observation::Applied(_) | Observation::Wrote { .. } => return None,
+        Observation::Applied(_) | Observation::WriteAcked { .. } => return None,
     };
     let seconds = event.at as f64 / 1e6;
     Some(match event.machine {
-        0 => format!("{seconds:8.3} {what}"),
-        machine => format!("{seconds:8.3} machine {machine} {what}"),
+        0 => format!("{seconds:8.3} {text}"),
+        machine => format!("{seconds:8.3} machine {machine} {text}"),
     })
 }

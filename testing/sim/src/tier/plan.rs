@@ -1,5 +1,6 @@
-//! From a seed to a plan: which machines, who comes and goes and when, and what
-//! fails meanwhile. Pure.
+//! Generates the plan of a core membership simulation run from a seed: the machines, the admin
+//! actions (join, leave, move, CA rotation), the faults and the crash points. The same seed always
+//! gives the same plan.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,81 +9,75 @@ use quorate_core::FaultPoint;
 use quorate_model::mutant::ActiveMutant;
 
 use crate::fault::{Fault, FaultKind};
-use crate::schedule::Snapshots;
+use crate::plan::SnapshotPolicy;
 use quorate_checkers::rng::Rng;
 
-/// Every machine has formed its own cluster by then.
-const FORMED_MS: u64 = 1_500;
+/// Time by which every machine has formed its initial single-node cluster.
+const STARTUP_MS: u64 = 1_500;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TierPlan {
     pub seed: u64,
     pub machines: u64,
-    /// Intents, faults and writes end here; what follows is recovery.
+    /// Duration of the load stage. Admin actions, faults and writes end with it; recovery follows.
     pub load_ms: u64,
-    pub sync_ms: u64,
-    pub snapshots: Snapshots,
-    pub intents: Vec<Intent>,
-    pub traps: Vec<Trap>,
+    pub max_sync_ms: u64,
+    pub snapshots: SnapshotPolicy,
+    pub actions: Vec<ScheduledAction>,
+    pub crash_points: Vec<CrashPoint>,
     pub faults: Vec<Fault>,
-    /// Nobody tells the machines to join: they find each other.
-    pub search: Option<SearchPlan>,
-    /// The bug that all of them have.
-    pub planted: ActiveMutant,
+    /// If set, the machines bootstrap a cluster through discovery instead of being told to join.
+    pub discovery: Option<DiscoveryPlan>,
+    /// The bug injected into every node, if any.
+    pub mutant: ActiveMutant,
 }
 
-/// How discovery leads cores to each other that start for the first time.
+/// How newly started cores discover each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SearchPlan {
-    pub expects: u16,
-    /// From when on a machine finds another one, by who looks and who is found.
-    pub finds_ms: Vec<Vec<u64>>,
+pub struct DiscoveryPlan {
+    /// Number of cores needed to form the cluster.
+    pub expected_cores: u16,
+    /// `discovered_at_ms[a][b]` is when machine `a + 1` discovers machine `b + 1`.
+    pub discovered_at_ms: Vec<Vec<u64>>,
 }
 
-/// What people want from some time on.
+/// An admin action and the time at which it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Intent {
+pub struct ScheduledAction {
     pub at_ms: u64,
-    pub what: Wish,
+    pub action: AdminAction,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish {
-    Stand {
-        machine: u64,
-        goal: Goal,
-    },
-    /// Two candidates with one token.
-    Race([u64; 2]),
-    /// Somebody removes the machine, which is down.
-    ForceLeave {
-        machine: u64,
-        then: Goal,
-    },
-    /// The machine, which is down, comes back at another address.
-    Move {
-        machine: u64,
-    },
-    /// The cluster gets another certificate authority.
-    Rotate,
+pub enum AdminAction {
+    /// Makes the machine join or leave the cluster.
+    SetGoal { machine: u64, goal: Goal },
+    /// Two machines try to join with the same single-use token.
+    JoinRace([u64; 2]),
+    /// Force-removes the machine while it is down.
+    ForceLeave { machine: u64, next_goal: Goal },
+    /// Changes the machine's address while it is down.
+    ChangeAddress { machine: u64 },
+    /// Rotates the cluster's certificate authority.
+    RotateCa,
 }
 
-/// Whether a machine is to be in the cluster.
+/// Whether a machine should be a member of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
-    Inside,
-    /// After it has left it forms a cluster of its own, or none.
-    Outside {
-        reforms: bool,
+    Member,
+    /// The machine should leave. If `forms_own_cluster` is set, it then starts a new cluster.
+    NonMember {
+        forms_own_cluster: bool,
     },
 }
 
-/// Ends a process at a step of a protocol.
+/// Crashes a process when it reaches a given protocol step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Trap {
+pub struct CrashPoint {
     pub point: FaultPoint,
-    /// So many pass before one is caught.
-    pub passes: u64,
+    /// How many times the step is passed before the crash triggers.
+    pub skip_count: u64,
     pub loses_power: bool,
     pub down_ms: u64,
 }
@@ -92,8 +87,8 @@ impl TierPlan {
         let mut rng = Rng::derive(seed, &[100]);
         let machines = *rng.pick(&[3, 3, 4, 4, 5]);
         let load_ms = rng.between(15_000, 25_000);
-        let sync_ms = *rng.pick(&[1, 3, 8]);
-        let snapshots = Snapshots {
+        let max_sync_ms = *rng.pick(&[1, 3, 8]);
+        let snapshots = SnapshotPolicy {
             min_log_bytes: *rng.pick(&[4_000, 20_000, 200_000]),
             tail_entries: *rng.pick(&[0, 4, 50]),
         };
@@ -101,79 +96,84 @@ impl TierPlan {
             rng,
             machines,
             load_ms,
-            inside: BTreeSet::from([1]),
-            intents: Vec::new(),
+            members: BTreeSet::from([1]),
+            actions: Vec::new(),
             faults: Vec::new(),
         };
-        planner.plan_intents();
+        planner.plan_actions();
         planner.plan_faults();
-        let rotates = seed % 5 == 2;
-        if rotates {
+        let rotates_ca = seed % 5 == 2;
+        if rotates_ca {
             planner.plan_rotation();
         }
-        let mut traps = planner.traps(&FaultPoint::OF_MEMBERSHIP);
-        if rotates {
-            traps.extend(planner.traps(&FaultPoint::OF_AUTHORITIES));
+        let mut crash_points = planner.plan_crash_points(&FaultPoint::MEMBERSHIP);
+        if rotates_ca {
+            crash_points.extend(planner.plan_crash_points(&FaultPoint::CA_ROTATION));
         }
         planner.faults.sort_by_key(|fault| fault.from_ms);
         Self {
             seed,
             machines,
             load_ms,
-            sync_ms,
+            max_sync_ms,
             snapshots,
-            intents: planner.intents,
-            traps,
+            actions: planner.actions,
+            crash_points,
             faults: planner.faults,
-            search: None,
-            planted: ActiveMutant::NOTHING,
+            discovery: None,
+            mutant: ActiveMutant::NONE,
         }
     }
 
-    /// Machines that start together, and are to become one cluster by themselves.
-    pub fn first_start(seed: u64) -> Self {
+    /// A plan in which all machines start together and must bootstrap one cluster through
+    /// discovery.
+    pub fn bootstrap(seed: u64) -> Self {
         let mut rng = Rng::derive(seed, &[103]);
-        let expects = *rng.pick(&[2_u16, 3, 3]);
-        let few = u64::from(expects);
-        let machines = rng.between(few, 2 * few - 1);
+        let expected_cores = *rng.pick(&[2_u16, 3, 3]);
+        let min_machines = u64::from(expected_cores);
+        let machines = rng.between(min_machines, 2 * min_machines - 1);
         let load_ms = rng.between(12_000, 20_000);
         let mut planner = Planner {
             rng,
             machines,
             load_ms,
-            inside: BTreeSet::new(),
-            intents: Vec::new(),
+            members: BTreeSet::new(),
+            actions: Vec::new(),
             faults: Vec::new(),
         };
         planner.plan_faults();
-        let mut traps = planner.traps(&FaultPoint::OF_FORMING);
-        traps.extend(planner.traps(&FaultPoint::OF_MEMBERSHIP));
+        let mut crash_points = planner.plan_crash_points(&FaultPoint::BOOTSTRAP);
+        crash_points.extend(planner.plan_crash_points(&FaultPoint::MEMBERSHIP));
         planner.faults.sort_by_key(|fault| fault.from_ms);
         let mut rng = planner.rng;
-        // Some see so few that several look to themselves like the lowest of all there are.
-        let known_percent = *rng.pick(&[50, 70, 70]);
-        let finds = |rng: &mut Rng| match rng.percent(known_percent) {
+        // Partial discovery makes several machines each believe that they rank lowest, and so
+        // should found the cluster.
+        let initially_known_percent = *rng.pick(&[50, 70, 70]);
+        let discovery_time = |rng: &mut Rng| match rng.percent(initially_known_percent) {
             true => 0,
             false => rng.between(load_ms / 4, load_ms),
         };
-        let finds_ms = (0..machines)
-            .map(|_| (0..machines).map(|_| finds(&mut rng)).collect())
+        let discovered_at_ms = (0..machines)
+            .map(|_| (0..machines).map(|_| discovery_time(&mut rng)).collect())
             .collect();
-        let sync_ms = *rng.pick(&[1, 3, 8, 100]);
+        let max_sync_ms = *rng.pick(&[1, 3, 8, 100]);
         Self {
             seed,
             machines,
             load_ms,
-            sync_ms,
-            snapshots: Snapshots {
+            max_sync_ms,
+            snapshots: SnapshotPolicy {
                 min_log_bytes: 20_000,
                 tail_entries: 4,
             },
-            intents: Vec::new(),
-            traps,
+            actions: Vec::new(),
+            crash_points,
             faults: planner.faults,
-            search: Some(SearchPlan { expects, finds_ms }),
-            planted: ActiveMutant::NOTHING,
+            discovery: Some(DiscoveryPlan {
+                expected_cores,
+                discovered_at_ms,
+            }),
+            mutant: ActiveMutant::NONE,
         }
     }
 
@@ -181,20 +181,23 @@ impl TierPlan {
         (1..=self.machines).collect()
     }
 
-    /// The plan with one thing less that goes wrong, or is wished.
+    /// Returns the plan without its `index`th element (counting crash points, then faults, then
+    /// actions), or `None` if there is no such element. Used to shrink a failing plan.
     pub fn without(&self, index: usize) -> Option<Self> {
-        let mut shorter = self.clone();
-        let (traps, faults) = (self.traps.len(), self.faults.len());
-        if index < traps {
-            shorter.traps.remove(index);
-        } else if index < traps + faults {
-            shorter.faults.remove(index - traps);
-        } else if index < traps + faults + self.intents.len() {
-            shorter.intents.remove(index - traps - faults);
+        let mut shrunk = self.clone();
+        let (crash_point_count, fault_count) = (self.crash_points.len(), self.faults.len());
+        if index < crash_point_count {
+            shrunk.crash_points.remove(index);
+        } else if index < crash_point_count + fault_count {
+            shrunk.faults.remove(index - crash_point_count);
+        } else if index < crash_point_count + fault_count + self.actions.len() {
+            shrunk
+                .actions
+                .remove(index - crash_point_count - fault_count);
         } else {
             return None;
         }
-        Some(shorter)
+        Some(shrunk)
     }
 }
 
@@ -202,94 +205,99 @@ struct Planner {
     rng: Rng,
     machines: u64,
     load_ms: u64,
-    /// Who is to be in the cluster, as far as it is planned.
-    inside: BTreeSet<u64>,
-    intents: Vec<Intent>,
+    /// The machines that are members after the actions planned so far.
+    members: BTreeSet<u64>,
+    actions: Vec<ScheduledAction>,
     faults: Vec<Fault>,
 }
 
 impl Planner {
-    fn plan_intents(&mut self) {
-        let mut at = FORMED_MS + self.rng.below(500);
-        // A node that was removed while it was down learns it from those that it
-        // knows; nobody tells it where they have moved to.
+    fn plan_actions(&mut self) {
+        let mut at_ms = STARTUP_MS + self.rng.below(500);
+        // Never combine address changes with forced removals. A node removed while down learns of
+        // its removal from the members it knows, and cannot find them if they have moved.
         let (mut has_moved, mut has_removed) = (false, false);
-        while at + 3_000 < self.load_ms {
-            let inside: Vec<u64> = self.inside.iter().copied().collect();
-            let outside: Vec<u64> = (1..=self.machines)
-                .filter(|it| !self.inside.contains(it))
+        while at_ms + 3_000 < self.load_ms {
+            let members: Vec<u64> = self.members.iter().copied().collect();
+            let non_members: Vec<u64> = (1..=self.machines)
+                .filter(|machine| !self.members.contains(machine))
                 .collect();
-            let grows = inside.len() < 3 || self.rng.percent(40);
-            if !outside.is_empty() && grows {
-                self.join(at, &outside);
+            let should_grow = members.len() < 3 || self.rng.percent(40);
+            if !non_members.is_empty() && should_grow {
+                self.join(at_ms, &non_members);
             } else {
-                let machine = *self.rng.pick(&inside);
+                let machine = *self.rng.pick(&members);
                 match self.rng.below(4) {
                     0 if !has_moved && !has_removed => {
                         has_moved = true;
-                        self.change_address(at, machine);
+                        self.change_address(at_ms, machine);
                     }
-                    1 if !has_moved && inside.len() > 2 => {
+                    1 if !has_moved && members.len() > 2 => {
                         has_removed = true;
-                        self.force_leave(at, machine);
+                        self.force_leave(at_ms, machine);
                     }
-                    _ => self.leave(at, machine),
+                    _ => self.leave(at_ms, machine),
                 }
             }
-            at += self.rng.between(300, 5_000);
+            at_ms += self.rng.between(300, 5_000);
         }
     }
 
-    fn wish(&mut self, at_ms: u64, what: Wish) {
-        self.intents.push(Intent { at_ms, what });
-        self.intents.sort_by_key(|intent| intent.at_ms);
+    fn schedule(&mut self, at_ms: u64, action: AdminAction) {
+        self.actions.push(ScheduledAction { at_ms, action });
+        self.actions.sort_by_key(|scheduled| scheduled.at_ms);
     }
 
-    fn join(&mut self, at: u64, outside: &[u64]) {
-        if let [one, other, ..] = *outside
+    fn join(&mut self, at_ms: u64, non_members: &[u64]) {
+        if let [first, second, ..] = *non_members
             && self.rng.percent(40)
         {
-            self.inside.extend([one, other]);
-            return self.wish(at, Wish::Race([one, other]));
+            self.members.extend([first, second]);
+            return self.schedule(at_ms, AdminAction::JoinRace([first, second]));
         }
-        let machine = *self.rng.pick(outside);
-        self.inside.insert(machine);
-        let goal = Goal::Inside;
-        self.wish(at, Wish::Stand { machine, goal });
+        let machine = *self.rng.pick(non_members);
+        self.members.insert(machine);
+        let goal = Goal::Member;
+        self.schedule(at_ms, AdminAction::SetGoal { machine, goal });
     }
 
-    fn leave(&mut self, at: u64, machine: u64) {
-        if self.inside.len() < 2 {
+    fn leave(&mut self, at_ms: u64, machine: u64) {
+        if self.members.len() < 2 {
             return;
         }
-        self.inside.remove(&machine);
-        let reforms = self.rng.percent(30);
-        let goal = Goal::Outside { reforms };
-        self.wish(at, Wish::Stand { machine, goal });
+        self.members.remove(&machine);
+        let forms_own_cluster = self.rng.percent(30);
+        let goal = Goal::NonMember { forms_own_cluster };
+        self.schedule(at_ms, AdminAction::SetGoal { machine, goal });
     }
 
-    fn force_leave(&mut self, at: u64, machine: u64) {
-        let then = if self.rng.percent(50) {
-            Goal::Inside
+    fn force_leave(&mut self, at_ms: u64, machine: u64) {
+        let next_goal = if self.rng.percent(50) {
+            Goal::Member
         } else {
-            self.inside.remove(&machine);
-            Goal::Outside { reforms: false }
+            self.members.remove(&machine);
+            Goal::NonMember {
+                forms_own_cluster: false,
+            }
         };
-        let down = self.rng.between(2_000, 6_000);
-        self.fail(at, down, FaultKind::Kill(vec![machine]));
-        self.wish(at + 1_000, Wish::ForceLeave { machine, then });
+        let down_ms = self.rng.between(2_000, 6_000);
+        self.add_fault(at_ms, down_ms, FaultKind::Kill(vec![machine]));
+        self.schedule(
+            at_ms + 1_000,
+            AdminAction::ForceLeave { machine, next_goal },
+        );
     }
 
-    fn change_address(&mut self, at: u64, machine: u64) {
-        let down = self.rng.between(100, 3_000);
-        self.fail(at, down, FaultKind::Kill(vec![machine]));
-        self.wish(at + 50, Wish::Move { machine });
+    fn change_address(&mut self, at_ms: u64, machine: u64) {
+        let down_ms = self.rng.between(100, 3_000);
+        self.add_fault(at_ms, down_ms, FaultKind::Kill(vec![machine]));
+        self.schedule(at_ms + 50, AdminAction::ChangeAddress { machine });
     }
 
     fn plan_faults(&mut self) {
         for _ in 0..self.rng.between(0, 4) {
-            let from = self.rng.between(FORMED_MS, self.load_ms - 2_000);
-            let lasts = self.rng.between(200, 5_000);
+            let from_ms = self.rng.between(STARTUP_MS, self.load_ms - 2_000);
+            let duration_ms = self.rng.between(200, 5_000);
             let machine = self.rng.between(1, self.machines);
             let kind = match self.rng.below(9) {
                 0 | 1 => FaultKind::PowerLoss(vec![machine]),
@@ -308,39 +316,43 @@ impl Planner {
                     max_ms: self.rng.between(30, 400),
                 },
             };
-            self.fail(from, lasts, kind);
+            self.add_fault(from_ms, duration_ms, kind);
         }
     }
 
-    /// Then nobody leaves: who is removed, and away until the old authority is gone,
-    /// finds nobody any more that it would believe.
+    /// Schedules a CA rotation and drops all planned departures. A removed node that stays down
+    /// until the old CA is retired would no longer trust any member that could report its removal.
     fn plan_rotation(&mut self) {
-        self.intents.retain(|intent| match intent.what {
-            Wish::Stand { goal, .. } => goal == Goal::Inside,
-            Wish::ForceLeave { .. } => false,
-            Wish::Race(_) | Wish::Move { .. } | Wish::Rotate => true,
+        self.actions.retain(|scheduled| match scheduled.action {
+            AdminAction::SetGoal { goal, .. } => goal == Goal::Member,
+            AdminAction::ForceLeave { .. } => false,
+            AdminAction::JoinRace(_)
+            | AdminAction::ChangeAddress { .. }
+            | AdminAction::RotateCa => true,
         });
-        let at = self.rng.between(FORMED_MS + 500, self.load_ms - 3_000);
-        self.wish(at, Wish::Rotate);
+        let at_ms = self.rng.between(STARTUP_MS + 500, self.load_ms - 3_000);
+        self.schedule(at_ms, AdminAction::RotateCa);
     }
 
-    fn fail(&mut self, from_ms: u64, lasts_ms: u64, kind: FaultKind) {
+    fn add_fault(&mut self, from_ms: u64, duration_ms: u64, kind: FaultKind) {
         self.faults.push(Fault {
             from_ms,
-            to_ms: (from_ms + lasts_ms).min(self.load_ms),
+            to_ms: (from_ms + duration_ms).min(self.load_ms),
             kind,
         });
     }
 
-    fn traps(&mut self, points: &[FaultPoint]) -> Vec<Trap> {
+    fn plan_crash_points(&mut self, points: &[FaultPoint]) -> Vec<CrashPoint> {
         let count = self.rng.below(4);
-        let trap = |rng: &mut Rng| Trap {
+        let random_crash_point = |rng: &mut Rng| CrashPoint {
             point: *rng.pick(points),
-            passes: rng.below(3),
+            skip_count: rng.below(3),
             loses_power: rng.percent(50),
             down_ms: rng.between(50, 4_000),
         };
-        (0..count).map(|_| trap(&mut self.rng)).collect()
+        (0..count)
+            .map(|_| random_crash_point(&mut self.rng))
+            .collect()
     }
 }
 
@@ -353,27 +365,27 @@ impl fmt::Display for TierPlan {
             self.seed,
             self.machines,
             self.load_ms as f64 / 1000.0,
-            self.sync_ms,
+            self.max_sync_ms,
             self.snapshots.min_log_bytes,
             self.snapshots.tail_entries,
         )?;
-        if let Some(search) = &self.search {
-            writeln!(formatter, "  they find each other: {search:?}")?;
+        if let Some(discovery) = &self.discovery {
+            writeln!(formatter, "  discovery: {discovery:?}")?;
         }
-        for intent in &self.intents {
+        for scheduled in &self.actions {
             writeln!(
                 formatter,
                 "  {:6.3}  {:?}",
-                intent.at_ms as f64 / 1000.0,
-                intent.what
+                scheduled.at_ms as f64 / 1000.0,
+                scheduled.action
             )?;
         }
         for fault in &self.faults {
             writeln!(formatter, "  {fault}")?;
         }
-        self.traps
+        self.crash_points
             .iter()
-            .try_for_each(|trap| writeln!(formatter, "  {trap:?}"))
+            .try_for_each(|crash_point| writeln!(formatter, "  {crash_point:?}"))
     }
 }
 
@@ -382,28 +394,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_one_plan_and_somebody_always_stays() {
+    fn plan_is_deterministic_and_never_empties_cluster() {
         for seed in 0..300 {
             let plan = TierPlan::new(seed);
             assert_eq!(plan, TierPlan::new(seed));
-            assert!(plan.intents.len() > 1, "{plan}");
-            let mut inside = BTreeSet::from([1]);
-            for intent in &plan.intents {
-                match intent.what {
-                    Wish::Stand { machine, goal }
-                    | Wish::ForceLeave {
+            assert!(plan.actions.len() > 1, "{plan}");
+            let mut members = BTreeSet::from([1]);
+            for scheduled in &plan.actions {
+                match scheduled.action {
+                    AdminAction::SetGoal { machine, goal }
+                    | AdminAction::ForceLeave {
                         machine,
-                        then: goal,
+                        next_goal: goal,
                     } => {
                         match goal {
-                            Goal::Inside => inside.insert(machine),
-                            Goal::Outside { .. } => inside.remove(&machine),
+                            Goal::Member => members.insert(machine),
+                            Goal::NonMember { .. } => members.remove(&machine),
                         };
                     }
-                    Wish::Race(machines) => inside.extend(machines),
-                    Wish::Move { .. } | Wish::Rotate => {}
+                    AdminAction::JoinRace(machines) => members.extend(machines),
+                    AdminAction::ChangeAddress { .. } | AdminAction::RotateCa => {}
                 }
-                assert!(!inside.is_empty(), "{plan}");
+                assert!(!members.is_empty(), "{plan}");
             }
             for fault in &plan.faults {
                 assert!(

@@ -1,5 +1,5 @@
-//! One process on a machine: a core node, the people at its terminal, and the
-//! end of it all when a trap springs.
+//! A node process in the core membership simulation: a core node plus the tasks that administer it
+//! and generate load. The process crashes when the node reaches a planned crash point.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,26 +14,27 @@ use quorate_core::{CoreNode, DiskError, FaultPoint, NodeIdentity, Platform};
 use quorate_model::ids::NodeId;
 use quorate_raft_store::{Engine, StoreError};
 
-use crate::process_disk::{DiskUser, ProcessDisk};
+use crate::process_disk::{DiskInterceptor, ProcessDisk};
 use crate::runtime::{NodeContext, lock};
-use crate::tier::clerk::Clerk;
+use crate::tier::admin_client::AdminClient;
+use crate::tier::ca_rotator::CaRotator;
 use crate::tier::event::Observation;
+use crate::tier::log_workload::LogWorkload;
 use crate::tier::machine::{Machine, PORT};
 use crate::tier::observer::Observer;
 use crate::tier::operator::Operator;
-use crate::tier::rotator::Rotator;
-use crate::tier::scribe::Scribe;
 use crate::tier::settings;
+use crate::tier::settings_workload::SettingsWorkload;
 use crate::tier::socket::SimSocket;
 use crate::tier::world::World;
-use crate::tier::writer::Writer;
 use quorate_checkers::rng::Rng;
 
 pub struct Process {
     pub machine: Arc<Machine>,
     pub world: Arc<World>,
     context: NodeContext,
-    /// It ended in the midst of a task: whatever that task still does is void.
+    /// Set when the process crashes at a crash point. The running task continues until it yields,
+    /// so its side effects must be suppressed.
     is_dead: AtomicBool,
 }
 
@@ -51,90 +52,95 @@ impl Process {
         self.is_dead.load(Ordering::Relaxed)
     }
 
-    /// Whether its node is in the cluster whose log is looked at.
-    pub fn is_inside(&self) -> bool {
+    /// Whether the process is alive and its node is in the target cluster.
+    pub fn is_live_member(&self) -> bool {
         let node = self.machine.node().filter(|_| !self.is_dead());
-        node.is_some_and(|node| self.is_in_target(&node))
+        node.is_some_and(|node| self.is_in_target_cluster(&node))
     }
 
-    /// Whether the node is in the cluster that all are to join.
-    pub fn is_in_target(&self, node: &CoreNode) -> bool {
-        let target = lock(&self.world.desk).target;
+    /// Whether `node` is in the cluster that all machines are meant to join.
+    pub fn is_in_target_cluster(&self, node: &CoreNode) -> bool {
+        let target = lock(&self.world.admin).target_cluster;
         let identity = node.identity();
         let cluster = identity.membership().map(|membership| membership.cluster);
         cluster.is_some() && cluster == target
     }
 
-    /// How often a datagram that it sends arrives.
-    fn copies(&self) -> usize {
+    /// How many copies of the next outgoing datagram are delivered; 0 drops it.
+    fn datagram_copies(&self) -> usize {
         match self.is_dead() {
             true => 0,
-            false => self.world.weather.copies(&self.context),
+            false => self.world.network_faults.draw_copies(&self.context),
         }
     }
 
-    pub fn observe(&self, what: Observation) {
+    pub fn observe(&self, observation: Observation) {
         if !self.is_dead() {
-            self.world.observe(self.machine.id, what);
+            self.world.observe(self.machine.id, observation);
         }
     }
 
-    /// Returns when the node gives up, which none may.
-    pub async fn run(self: Arc<Self>, life: u64) -> turmoil::Result {
-        self.observe(Observation::Started { life });
+    /// Runs the node. Returns only if the node fails, which is an invariant violation.
+    pub async fn run(self: Arc<Self>, boot_count: u64) -> turmoil::Result {
+        self.observe(Observation::Started { boot_count });
         let started = CoreNode::start(
-            settings::of(&self),
-            Arc::new(Hands(Arc::clone(&self))),
+            settings::node_settings(&self),
+            Arc::new(SimPlatform(Arc::clone(&self))),
             Arc::clone(&self.machine.clock) as _,
             Arc::new(Observer::new(Arc::clone(&self))),
         );
         let node: CoreNode = match started.await {
             Ok(node) => node,
-            Err(error) => return self.stop(&error.to_string()),
+            Err(error) => return self.report_exit(&error.to_string()),
         };
         self.machine.set_node(node.clone());
         quorate_core::spawn(Operator::new(Arc::clone(&self), node.clone()).run());
-        quorate_core::spawn(Clerk::new(Arc::clone(&self), node.clone()).run());
-        quorate_core::spawn(Rotator::new(Arc::clone(&self), node.clone()).run());
-        quorate_core::spawn(Writer::new(Arc::clone(&self), node.clone(), life).run());
-        Scribe::start(&self, &node, life);
+        quorate_core::spawn(AdminClient::new(Arc::clone(&self), node.clone()).run());
+        quorate_core::spawn(CaRotator::new(Arc::clone(&self), node.clone()).run());
+        quorate_core::spawn(
+            SettingsWorkload::new(Arc::clone(&self), node.clone(), boot_count).run(),
+        );
+        LogWorkload::start(&self, &node, boot_count);
         let failure = node.failed().await;
-        self.stop(&failure)
+        self.report_exit(&failure)
     }
 
-    /// No disk of these runs fails, so no node has a reason to stop.
-    fn stop(&self, error: &str) -> turmoil::Result {
+    /// Reports the exit as a violation: this simulation injects no disk errors, so no node should
+    /// exit.
+    fn report_exit(&self, error: &str) -> turmoil::Result {
         if self.is_dead() {
             return Ok(());
         }
-        self.machine.forget_node();
+        self.machine.clear_node();
         self.observe(Observation::Stopped {
             error: error.to_owned(),
         });
         let detail = format!("machine {}: {error}", self.machine.id);
-        self.world.fail("nodes never stop by themselves", detail);
+        self.world.fail("no unexpected node exit", detail);
         Ok(())
     }
 
-    /// What is under way goes on to its next pause and leaves no trace.
-    fn die(&self) {
+    /// Simulates an immediate crash. No task is polled again, and the current one has no more
+    /// effects.
+    fn crash(&self) {
         self.is_dead.store(true, Ordering::Relaxed);
         self.machine.gate.close();
     }
 
-    fn pace(self: &Arc<Self>) -> IoMode {
+    /// Makes each disk sync take a random amount of simulated time.
+    fn io_mode(self: &Arc<Self>) -> IoMode {
         let process = Arc::clone(self);
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
-            let longest = process.machine.sync_ms.load(Ordering::Relaxed) * 1_000;
-            let lasts = process.context.draw(|rng| rng.below(longest + 1));
-            tokio::time::sleep(Duration::from_micros(lasts)).boxed()
+            let max_micros = process.machine.max_sync_ms.load(Ordering::Relaxed) * 1_000;
+            let micros = process.context.with_rng(|rng| rng.below(max_micros + 1));
+            tokio::time::sleep(Duration::from_micros(micros)).boxed()
         }))
     }
 }
 
-/// Once it has died, it changes nothing any more.
-impl DiskUser for Process {
-    fn change(
+/// Rejects disk writes after the process has crashed.
+impl DiskInterceptor for Process {
+    fn intercept(
         &self,
         operation: &'static str,
         change: impl FnOnce() -> Result<(), StoreError>,
@@ -146,10 +152,10 @@ impl DiskUser for Process {
     }
 }
 
-/// The machine in the hands of one process.
-struct Hands(Arc<Process>);
+/// Implements the node's platform interface (disk, sockets, randomness) on the simulated machine.
+struct SimPlatform(Arc<Process>);
 
-impl Platform for Hands {
+impl Platform for SimPlatform {
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
         let bytes = self.0.machine.drive.load_identity();
         let identity = bytes.map(|bytes| NodeIdentity::decode(&bytes)).transpose();
@@ -171,7 +177,7 @@ impl Platform for Hands {
 
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
         let disks = self.0.machine.drive.open_shards(node, shards);
-        Ok(ProcessDisk::several(disks, &self.0))
+        Ok(ProcessDisk::wrap_all(disks, &self.0))
     }
 
     fn has_store(&self, node: NodeId) -> bool {
@@ -188,30 +194,30 @@ impl Platform for Hands {
 
     fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let process = Arc::clone(&self.0);
-        SimSocket::bind(PORT, move || process.copies())
+        SimSocket::bind(PORT, move || process.datagram_copies())
     }
 
-    fn bind_for_visit(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let process = Arc::clone(&self.0);
-        SimSocket::bind(0, move || process.copies())
+        SimSocket::bind(0, move || process.datagram_copies())
     }
 
     fn io_mode(&self) -> IoMode {
-        self.0.pace()
+        self.0.io_mode()
     }
 
     fn random(&self) -> u128 {
-        let draw = || u128::from(self.0.context.draw(Rng::draw));
+        let draw = || u128::from(self.0.context.with_rng(Rng::next_u64));
         draw() << 64 | draw()
     }
 
-    fn reach(&self, point: FaultPoint) {
+    fn fault_point(&self, point: FaultPoint) {
         let process = &self.0;
-        process.observe(Observation::Reached {
+        process.observe(Observation::FaultPointReached {
             point: format!("{point:?}"),
         });
-        if !process.is_dead() && process.world.springs(point, process.machine.id) {
-            process.die();
+        if !process.is_dead() && process.world.trigger_crash_point(point, process.machine.id) {
+            process.crash();
         }
     }
 }
@@ -219,7 +225,7 @@ impl Platform for Hands {
 fn disk_error(operation: &'static str, cause: String) -> DiskError {
     DiskError {
         operation,
-        place: String::from("the identity"),
+        target: String::from("the identity"),
         cause,
     }
 }

@@ -1,4 +1,4 @@
-//! What a simulated node is configured to be.
+//! Node configuration for the core membership simulation.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -11,23 +11,25 @@ use quorate_model::timing::Timing;
 use quorate_transport::{CookieKey, NoForwarding, TransportConfig};
 
 use crate::runtime::NodeContext;
+use crate::tier::discovery::FakeDiscovery;
 use crate::tier::environment::environment;
-use crate::tier::guide::Guide;
 use crate::tier::machine::PORT;
 use crate::tier::process::Process;
 use quorate_checkers::rng::Rng;
 
-/// Of machines that find each other.
-const TOGETHER: &str = "together";
+/// Cluster name in runs that bootstrap through discovery.
+const BOOTSTRAP_CLUSTER_NAME: &str = "together";
 
-/// Derived once: that takes longer than much of a run, as it should.
-static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", TOGETHER));
+/// Key derived from the cluster's shared secret. Cached because key derivation is deliberately
+/// slow.
+static COOKIE: LazyLock<CookieKey> =
+    LazyLock::new(|| CookieKey::derive("simulated", BOOTSTRAP_CLUSTER_NAME));
 
-pub fn of(process: &Process) -> NodeSettings {
+pub fn node_settings(process: &Process) -> NodeSettings {
     let machine = &process.machine;
-    let search = process.world.plan.search.as_ref();
-    let name = match search {
-        Some(_) => TOGETHER.to_owned(),
+    let discovery = process.world.plan.discovery.as_ref();
+    let name = match discovery {
+        Some(_) => BOOTSTRAP_CLUSTER_NAME.to_owned(),
         None => format!("sim{}", machine.id),
     };
     let snapshots = process.world.plan.snapshots;
@@ -37,32 +39,32 @@ pub fn of(process: &Process) -> NodeSettings {
         cluster_name: ClusterName::new(name).unwrap_or_else(|error| panic!("{error}")),
         advertise: vec![format!("{}:{PORT}", machine.address())],
         version: String::from("sim"),
-        cookie: search.map(|_| COOKIE.clone()),
+        cookie: discovery.map(|_| COOKIE.clone()),
         pki: None,
-        beginning: match search {
-            Some(_) => BootstrapMode::Together(Arc::new(Guide::new(process))),
-            None => BootstrapMode::Alone,
+        bootstrap_mode: match discovery {
+            Some(_) => BootstrapMode::Discovery(Arc::new(FakeDiscovery::new(process))),
+            None => BootstrapMode::SingleNode,
         },
         shards: 1,
         timing: Timing::DEFAULT,
         transport: TransportConfig {
-            discovers_mtu: false,
+            enable_mtu_discovery: false,
             ..TransportConfig::default()
         },
         environment: environment(),
-        courier: Arc::new(NoForwarding),
-        clients: Arc::new(|| None),
-        planted: process.world.plan.planted,
-        tune: Box::new(move |config| CoreConfig {
-            propose_deadline: Duration::from_secs(3),
+        forward_handler: Arc::new(NoForwarding),
+        client_count: Arc::new(|| None),
+        mutant: process.world.plan.mutant,
+        adjust_config: Box::new(move |config| CoreConfig {
+            propose_timeout: Duration::from_secs(3),
             compaction: CompactionConfig {
                 min_log_bytes: snapshots.min_log_bytes,
                 tail_entries: snapshots.tail_entries,
                 ..config.compaction
             },
-            // No session reads the log here.
+            // This simulation has no sessions; its workload trims the message log itself.
             max_log_bytes: None,
-            hash_seed: NodeContext::current().draw(Rng::draw),
+            hash_seed: NodeContext::current().with_rng(Rng::next_u64),
             ..config
         }),
     }

@@ -1,13 +1,14 @@
-//! QUIC's datagrams over turmoil's. Cuts and latency are turmoil's; loss and
-//! duplication are the weather's.
+//! A quinn UDP socket on turmoil's simulated network, used by both the core membership and the
+//! full-cluster simulation. turmoil adds partitions and latency; this socket adds loss and
+//! duplication.
 //!
 //! ```text
-//! turmoil -> keeper (a task, owns the port) -> inbox -> quinn
-//! turmoil <-------------------------------------------- quinn
+//! turmoil -> receive task (owns the UDP socket) -> inbox -> quinn
+//! turmoil <------------------------------------------------ quinn
 //! ```
 //!
-//! A crash drops the tasks of a node and may leave what they shared, so the port
-//! belongs to a task, as a real one belongs to a process.
+//! A simulated crash drops a node's tasks but may leak state that they shared. A task therefore
+//! owns the UDP socket, so that a crash frees the port as it would for a real process.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -26,69 +27,74 @@ use turmoil::net::UdpSocket;
 
 use crate::runtime::lock;
 
-/// What does not fit is lost, as by any kernel.
-const INBOX_DATAGRAMS: usize = 4096;
-const LARGEST_DATAGRAM: usize = 64 * 1024;
+/// Receive queue capacity. Excess datagrams are dropped, as a kernel would drop them.
+const MAX_INBOX_DATAGRAMS: usize = 4096;
+const MAX_DATAGRAM_BYTES: usize = 64 * 1024;
 
-/// How often the next datagram arrives, if its port is still there.
-type Copies = Box<dyn Fn() -> usize + Send + Sync>;
+/// Decides how many copies of the next datagram to send: 0 drops it, 2 duplicates it.
+type CopyCountFn = Box<dyn Fn() -> usize + Send + Sync>;
 
 pub struct SimSocket {
-    local: SocketAddr,
-    port: Weak<UdpSocket>,
+    local_addr: SocketAddr,
+    socket: Weak<UdpSocket>,
     inbox: Arc<Mutex<Inbox>>,
-    copies: Copies,
-    /// The keeper lets go of the port when this is gone.
-    _held: oneshot::Sender<()>,
+    copy_count: CopyCountFn,
+    /// Dropping this stops the receive task, which frees the port.
+    _shutdown_tx: oneshot::Sender<()>,
 }
 
 #[derive(Default)]
 struct Inbox {
     datagrams: VecDeque<(SocketAddr, Bytes)>,
-    reader: Option<Waker>,
+    waker: Option<Waker>,
 }
 
 impl SimSocket {
-    /// A port of 0 is any free one.
+    /// Binds to `port`, or to any free port if it is 0.
     pub fn bind(
         port: u16,
-        copies: impl Fn() -> usize + Send + Sync + 'static,
+        copy_count: impl Fn() -> usize + Send + Sync + 'static,
     ) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let bound = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).now_or_never();
-        let port = bound.unwrap_or_else(|| unreachable!("turmoil binds at once"))?;
-        let local = port.local_addr()?;
-        let port = Arc::new(port);
+        let bind_result = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).now_or_never();
+        let socket =
+            bind_result.unwrap_or_else(|| unreachable!("turmoil binds without blocking"))?;
+        let local_addr = socket.local_addr()?;
+        let socket = Arc::new(socket);
         let inbox = Arc::<Mutex<Inbox>>::default();
-        let (held, released) = oneshot::channel();
-        let weak = Arc::downgrade(&port);
-        quorate_core::spawn(keep(port, Arc::clone(&inbox), released));
+        let (shutdown_tx, shutdown_rx) = oneshot::channel();
+        let weak = Arc::downgrade(&socket);
+        quorate_core::spawn(receive_loop(socket, Arc::clone(&inbox), shutdown_rx));
         Ok(Arc::new(Self {
-            local,
-            port: weak,
+            local_addr,
+            socket: weak,
             inbox,
-            copies: Box::new(copies),
-            _held: held,
+            copy_count: Box::new(copy_count),
+            _shutdown_tx: shutdown_tx,
         }))
     }
 }
 
-async fn keep(port: Arc<UdpSocket>, inbox: Arc<Mutex<Inbox>>, mut released: oneshot::Receiver<()>) {
-    let mut buffer = vec![0; LARGEST_DATAGRAM];
+async fn receive_loop(
+    socket: Arc<UdpSocket>,
+    inbox: Arc<Mutex<Inbox>>,
+    mut shutdown_rx: oneshot::Receiver<()>,
+) {
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         let received = tokio::select! {
             biased;
-            _ = &mut released => return,
-            received = port.recv_from(&mut buffer) => received,
+            _ = &mut shutdown_rx => return,
+            received = socket.recv_from(&mut buffer) => received,
         };
         let Ok((length, from)) = received else { return };
         let mut inbox = lock(&inbox);
-        if inbox.datagrams.len() < INBOX_DATAGRAMS {
+        if inbox.datagrams.len() < MAX_INBOX_DATAGRAMS {
             inbox
                 .datagrams
                 .push_back((from, Bytes::copy_from_slice(&buffer[..length])));
         }
-        if let Some(reader) = inbox.reader.take() {
-            reader.wake();
+        if let Some(waker) = inbox.waker.take() {
+            waker.wake();
         }
     }
 }
@@ -99,25 +105,25 @@ impl AsyncUdpSocket for SimSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let Some(port) = self.port.upgrade() else {
+        let Some(socket) = self.socket.upgrade() else {
             return Ok(());
         };
-        for _ in 0..(self.copies)() {
-            // The network's failures are silent, as UDP's are.
-            let _ = port.try_send_to(transmit.contents, transmit.destination);
+        for _ in 0..(self.copy_count)() {
+            // As with real UDP, network failures are silent.
+            let _ = socket.try_send_to(transmit.contents, transmit.destination);
         }
         Ok(())
     }
 
     fn poll_recv(
         &self,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let mut inbox = lock(&self.inbox);
         let Some((from, datagram)) = inbox.datagrams.pop_front() else {
-            inbox.reader = Some(task.waker().clone());
+            inbox.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
         let length = datagram.len().min(buffers[0].len());
@@ -133,7 +139,7 @@ impl AsyncUdpSocket for SimSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.local)
+        Ok(self.local_addr)
     }
 
     fn may_fragment(&self) -> bool {
@@ -145,12 +151,12 @@ impl fmt::Debug for SimSocket {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
             .debug_tuple("SimSocket")
-            .field(&self.local)
+            .field(&self.local_addr)
             .finish()
     }
 }
 
-/// A simulated link takes whatever it is given.
+/// Write-readiness poller for a simulated link, which never blocks.
 #[derive(Debug)]
 struct AlwaysWritable;
 

@@ -1,4 +1,4 @@
-//! What all machines of one run share.
+//! State shared by the driver and all machines of one core membership simulation run.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -6,46 +6,48 @@ use std::time::Duration;
 
 use quorate_core::FaultPoint;
 
-use crate::network::Weather;
+use crate::network::NetworkFaults;
 use crate::runtime::lock;
-use crate::tier::desk::Desk;
+use crate::tier::admin_state::AdminState;
 use crate::tier::event::Observation;
-use crate::tier::log_book::LogBook;
+use crate::tier::log_checker::LogChecker;
 use crate::tier::oracle::Oracle;
-use crate::tier::plan::{TierPlan, Trap};
+use crate::tier::plan::{CrashPoint, TierPlan};
 
 #[derive(Debug)]
 pub struct World {
     pub plan: TierPlan,
+    /// Receives all events and checks the invariants.
     pub oracle: Mutex<Oracle>,
-    pub desk: Mutex<Desk>,
-    pub log_book: Mutex<LogBook>,
-    pub weather: Arc<Weather>,
-    /// Those that have not sprung yet.
-    traps: Mutex<Vec<Trap>>,
-    /// Those that have, and on which machine; the process has yet to be taken away.
-    sprung: Mutex<Vec<(u64, Trap)>>,
-    load_is_over: AtomicBool,
+    pub admin: Mutex<AdminState>,
+    pub log_checker: Mutex<LogChecker>,
+    pub network_faults: Arc<NetworkFaults>,
+    /// Planned crash points that have not triggered yet.
+    crash_points: Mutex<Vec<CrashPoint>>,
+    /// Triggered crash points with their machine IDs. The driver has yet to kill these processes.
+    triggered_crashes: Mutex<Vec<(u64, CrashPoint)>>,
+    load_finished: AtomicBool,
 }
 
 impl World {
-    pub fn new(plan: TierPlan, keeps_story: bool) -> Self {
+    pub fn new(plan: TierPlan, log_events: bool) -> Self {
         Self {
-            oracle: Mutex::new(Oracle::new(keeps_story)),
-            desk: Mutex::default(),
-            log_book: Mutex::default(),
-            weather: Arc::default(),
-            traps: Mutex::new(plan.traps.clone()),
-            sprung: Mutex::default(),
-            load_is_over: AtomicBool::new(false),
+            oracle: Mutex::new(Oracle::new(log_events)),
+            admin: Mutex::default(),
+            log_checker: Mutex::default(),
+            network_faults: Arc::default(),
+            crash_points: Mutex::new(plan.crash_points.clone()),
+            triggered_crashes: Mutex::default(),
+            load_finished: AtomicBool::new(false),
             plan,
         }
     }
 
-    pub fn observe(&self, machine: u64, what: Observation) {
-        lock(&self.oracle).observe(machine, what);
+    pub fn observe(&self, machine: u64, observation: Observation) {
+        lock(&self.oracle).observe(machine, observation);
     }
 
+    /// Records a violation of the named invariant.
     pub fn fail(&self, invariant: &'static str, detail: String) {
         lock(&self.oracle).fail(invariant, detail);
     }
@@ -54,32 +56,35 @@ impl World {
         lock(&self.oracle).set_time(elapsed);
     }
 
-    /// Whether the process that reaches this point ends there.
-    pub fn springs(&self, point: FaultPoint, machine: u64) -> bool {
-        let mut traps = lock(&self.traps);
-        let Some(index) = traps.iter().position(|trap| trap.point == point) else {
+    /// Records that `machine` reached `point`, and returns whether its process must crash there.
+    pub fn trigger_crash_point(&self, point: FaultPoint, machine: u64) -> bool {
+        let mut crash_points = lock(&self.crash_points);
+        let Some(index) = crash_points
+            .iter()
+            .position(|crash_point| crash_point.point == point)
+        else {
             return false;
         };
-        if traps[index].passes > 0 {
-            traps[index].passes -= 1;
+        if crash_points[index].skip_count > 0 {
+            crash_points[index].skip_count -= 1;
             return false;
         }
-        let trap = traps.remove(index);
-        lock(&self.sprung).push((machine, trap));
+        let crash_point = crash_points.remove(index);
+        lock(&self.triggered_crashes).push((machine, crash_point));
         true
     }
 
-    pub fn take_sprung(&self) -> Vec<(u64, Trap)> {
-        std::mem::take(&mut lock(&self.sprung))
+    pub fn take_triggered_crashes(&self) -> Vec<(u64, CrashPoint)> {
+        std::mem::take(&mut lock(&self.triggered_crashes))
     }
 
-    pub fn is_loading(&self) -> bool {
-        !self.load_is_over.load(Ordering::Relaxed)
+    pub fn is_load_running(&self) -> bool {
+        !self.load_finished.load(Ordering::Relaxed)
     }
 
-    /// No more traps and writes from here on.
+    /// Stops the workloads and disarms the remaining crash points.
     pub fn end_load(&self) {
-        self.load_is_over.store(true, Ordering::Relaxed);
-        lock(&self.traps).clear();
+        self.load_finished.store(true, Ordering::Relaxed);
+        lock(&self.crash_points).clear();
     }
 }

@@ -1,10 +1,10 @@
-//! Integration tests, linked as one binary.
+//! Integration tests of the simulator, linked as one binary.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod first_starts;
-mod mesh_mutants;
-mod mesh_seeds;
-mod mutants;
-mod seeds;
-mod tier_seeds;
+mod bootstrap;
+mod full_cluster_mutants;
+mod full_cluster_seeds;
+mod membership_seeds;
+mod raft_mutants;
+mod raft_seeds;

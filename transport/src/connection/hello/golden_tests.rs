@@ -1,6 +1,8 @@
-//! The greeting is the first thing that two builds exchange, so it must be
-//! understood before either knows what the other speaks: these bytes decode for
-//! as long as there is a version 1, and today's encoder still writes them.
+//! Golden-file tests for the handshake messages.
+//!
+//! Two builds exchange these before they know each other's protocol versions, so the encoding must
+//! not change: the stored version 1 bytes must still decode, and the encoder must still produce
+//! them.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::PathBuf;
@@ -32,30 +34,30 @@ fn refusals() -> Vec<(&'static str, Refusal)> {
         ),
         (
             "other_cluster",
-            Refusal::OtherCluster {
+            Refusal::ClusterMismatch {
                 ours: ClusterId::new(1),
                 theirs: ClusterId::new(2),
             },
         ),
         (
             "other_identity",
-            Refusal::OtherIdentity {
+            Refusal::IdentityMismatch {
                 certificate: "quorate://pki/core/core1@10.0.0.1".to_owned(),
                 claimed: "core2@10.0.0.2".to_owned(),
             },
         ),
         (
             "other_node",
-            Refusal::OtherNode {
+            Refusal::UnexpectedNode {
                 expected: NodeId::new(1),
                 found: NodeId::new(2),
             },
         ),
         (
             "ended_life",
-            Refusal::EndedLife {
+            Refusal::StaleIncarnation {
                 found: Incarnation::new(1),
-                known: Incarnation::new(2),
+                latest: Incarnation::new(2),
             },
         ),
         (
@@ -64,7 +66,7 @@ fn refusals() -> Vec<(&'static str, Refusal)> {
                 node: NodeId::new(1),
             },
         ),
-        ("itself", Refusal::Itself),
+        ("itself", Refusal::SameNodeId),
         (
             "malformed",
             Refusal::Malformed {
@@ -74,9 +76,9 @@ fn refusals() -> Vec<(&'static str, Refusal)> {
     ]
 }
 
-/// The golden bytes; written when they are missing, which a clean checkout
-/// never lets happen.
-fn golden(name: &str, encoded: &[u8]) -> Vec<u8> {
+/// Reads the golden file for `name`. If it is missing and `QUORATE_WRITE_GOLDEN` is set, first
+/// creates it from `encoded`.
+fn read_golden(name: &str, encoded: &[u8]) -> Vec<u8> {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let path = folder.join(format!("{name}.v1.bin"));
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() && !path.exists() {
@@ -86,31 +88,31 @@ fn golden(name: &str, encoded: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_greeting_is_as_frozen() {
+fn hello_matches_golden_file() {
     let encoded = hello().encode();
-    let golden = golden("hello", &encoded);
+    let golden = read_golden("hello", &encoded);
     assert_eq!(Hello::decode(&golden), Ok(hello()));
     assert_eq!(encoded, golden);
 }
 
 #[test]
-fn answers_are_as_frozen() {
+fn responses_match_golden_files() {
     let refused = refusals().into_iter().map(|(name, refusal)| {
         let name = format!("refused_{name}");
         (name, HelloResponse::Refused(refusal))
     });
     let welcome = ("welcome".to_owned(), HelloResponse::Welcome(hello()));
-    for (name, answer) in refused.chain([welcome]) {
-        let encoded = answer.encode();
-        let golden = golden(&name, &encoded);
-        assert_eq!(HelloResponse::decode(&golden), Ok(answer), "{name}");
+    for (name, response) in refused.chain([welcome]) {
+        let encoded = response.encode();
+        let golden = read_golden(&name, &encoded);
+        assert_eq!(HelloResponse::decode(&golden), Ok(response), "{name}");
         assert_eq!(encoded, golden, "{name}");
     }
 }
 
 #[test]
-fn a_later_version_is_refused_by_its_number() {
-    let later = frame::seal_raw(Format::new(*b"QHEL", 2), &[]);
-    let refused = Hello::decode(&later).unwrap_err().to_string();
-    assert!(refused.contains("version 2"), "{refused}");
+fn newer_format_is_refused_with_its_version_number() {
+    let newer_hello = frame::encode_raw(Format::new(*b"QHEL", 2), &[]);
+    let error = Hello::decode(&newer_hello).unwrap_err().to_string();
+    assert!(error.contains("version 2"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Nodes of small clusters in this process, over real sockets on loopback.
+//! Test fixtures: in-process nodes that run a real transport on loopback sockets.
 
 #![allow(dead_code)]
 
@@ -21,58 +21,61 @@ use quorate_transport::{
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 /// Hang timeout for operations that are expected to complete.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeouts long enough that a busy machine is not mistaken for a dead peer.
 pub(crate) fn test_config() -> TransportConfig {
     let mut config = TransportConfig::default();
-    config.timing.idle = 10 * SECOND;
-    config.timing.dial = 10 * SECOND;
-    config.timing.handshake = 10 * SECOND;
-    config.timing.suspect = 3 * SECOND;
+    config.timing.idle_timeout = 10 * SECOND;
+    config.timing.dial_timeout = 10 * SECOND;
+    config.timing.handshake_timeout = 10 * SECOND;
+    config.timing.redial_after_silence = 3 * SECOND;
     config
 }
 
-/// Answers with who asked for what, and how much.
+/// Echoes requests that start with `<`. Responds to all others with the caller's name, the service
+/// and the request length.
 pub(crate) struct Echo;
 
 impl Serve for Echo {
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         async move {
-            let who = match caller {
-                Caller::Stranger(_) => "a stranger".to_owned(),
+            let caller_name = match caller {
+                Caller::Unauthenticated(_) => "unauthenticated".to_owned(),
                 Caller::Node(peer) => peer.name.to_string(),
             };
             if request.first() == Some(&b'<') {
                 return request;
             }
-            format!("{who} {service:?} {}", request.len()).into()
+            format!("{caller_name} {service:?} {}", request.len()).into()
         }
         .boxed()
     }
 }
 
 pub(crate) fn now() -> Timestamp {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    Timestamp::new(since.unwrap().as_millis() as u64)
+    let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    Timestamp::new(since_epoch.unwrap().as_millis() as u64)
 }
 
-pub(crate) fn authority(cluster: u128) -> CertificateAuthority {
-    CertificateAuthority::make(ClusterId::new(cluster), 1, now()).unwrap()
+pub(crate) fn new_ca(cluster: u128) -> CertificateAuthority {
+    CertificateAuthority::generate(ClusterId::new(cluster), 1, now()).unwrap()
 }
 
-/// A node as it is to be started.
-pub(crate) struct Blueprint<'a> {
+/// The settings from which a test node is started.
+pub(crate) struct NodeBuilder<'a> {
     pub(crate) id: u64,
     pub(crate) cluster: u128,
     pub(crate) incarnation: u64,
     pub(crate) roles: Roles,
-    pub(crate) authority: &'a CertificateAuthority,
+    pub(crate) ca: &'a CertificateAuthority,
     pub(crate) config: TransportConfig,
     pub(crate) socket: Option<UdpSocket>,
+    /// A private key in PKCS #8 form to reuse. A new one is generated if `None`.
     pub(crate) key: Option<Vec<u8>>,
-    pub(crate) change_hello: fn(&mut Hello),
-    pub(crate) serve: Arc<dyn Serve>,
+    /// Alters the node's handshake message after its certificate has been issued.
+    pub(crate) modify_hello: fn(&mut Hello),
+    pub(crate) handler: Arc<dyn Serve>,
 }
 
 pub(crate) struct Node {
@@ -83,23 +86,23 @@ pub(crate) struct Node {
     pub(crate) key: Vec<u8>,
 }
 
-pub(crate) fn name(id: u64) -> NodeName {
+pub(crate) fn node_name(id: u64) -> NodeName {
     NodeName::new(format!("node{id}@127.0.0.1")).unwrap()
 }
 
-impl<'a> Blueprint<'a> {
-    pub(crate) fn new(id: u64, authority: &'a CertificateAuthority) -> Self {
+impl<'a> NodeBuilder<'a> {
+    pub(crate) fn new(id: u64, ca: &'a CertificateAuthority) -> Self {
         Self {
             id,
             cluster: 1,
             incarnation: 1,
             roles: Roles::Core,
-            authority,
+            ca,
             config: test_config(),
             socket: None,
             key: None,
-            change_hello: |_| (),
-            serve: Arc::new(Echo),
+            modify_hello: |_| (),
+            handler: Arc::new(Echo),
         }
     }
 
@@ -117,32 +120,29 @@ impl<'a> Blueprint<'a> {
             roles: self.roles,
             subject: Subject::Node { cluster, node: id },
         };
-        let certificate = self
-            .authority
-            .issue(&identity, &key.public(), now())
-            .unwrap();
+        let certificate = self.ca.issue(&identity, &key.public(), now()).unwrap();
         let mut hello = Hello {
             protocols: PROTOCOLS,
             cluster,
             node: id,
             incarnation: Incarnation::new(self.incarnation),
-            name: name(self.id),
+            name: node_name(self.id),
             roles: self.roles,
             addresses: vec![address.clone()],
             version: "test".to_owned(),
         };
-        (self.change_hello)(&mut hello);
-        let private = rustls::pki_types::PrivatePkcs8KeyDer::from(key.bytes().to_vec());
-        let trusted = vec![self.authority.certificate().clone()];
+        (self.modify_hello)(&mut hello);
+        let private_key = rustls::pki_types::PrivatePkcs8KeyDer::from(key.bytes().to_vec());
+        let trusted = vec![self.ca.certificate().clone()];
         let directory = Arc::<PeerDirectory>::default();
         let transport = Transport::start(TransportParts {
             config: self.config,
             socket: environment.runtime.wrap_udp_socket(socket).unwrap(),
             environment,
-            credentials: Credentials::new(vec![certificate], private.into(), trusted).unwrap(),
+            credentials: Credentials::new(vec![certificate], private_key.into(), trusted).unwrap(),
             hello,
             directory: directory.clone(),
-            serve: self.serve,
+            handler: self.handler,
             refusals: Arc::default(),
         });
         Node {
@@ -156,34 +156,35 @@ impl<'a> Blueprint<'a> {
 }
 
 impl Node {
-    /// Tells this node where the other is.
-    pub(crate) fn knows(&self, other: &Node) {
-        self.knows_at(other, &other.address);
+    /// Adds `other` to this node's peer directory.
+    pub(crate) fn add_peer(&self, other: &Node) {
+        self.add_peer_at(other, &other.address);
     }
 
-    pub(crate) fn knows_at(&self, other: &Node, address: &str) {
+    pub(crate) fn add_peer_at(&self, other: &Node, address: &str) {
         let addresses = vec![address.to_owned()];
-        let name = name(other.id.get());
+        let name = node_name(other.id.get());
         self.directory
             .set_member(other.id, name, addresses, Incarnation::new(0));
     }
 
+    /// Sends a request of `request_len` bytes and returns the response as a string.
     pub(crate) async fn call(
         &self,
         to: &Node,
         service: Service,
-        bytes: usize,
+        request_len: usize,
     ) -> Result<String, LinkError> {
-        let request = Bytes::from(vec![b'.'; bytes]);
-        let answer = self
+        let request = Bytes::from(vec![b'.'; request_len]);
+        let response = self
             .transport
-            .call(to.id, service, request, PATIENCE)
+            .call(to.id, service, request, HANG_TIMEOUT)
             .await?;
-        Ok(String::from_utf8(answer.to_vec()).unwrap())
+        Ok(String::from_utf8(response.to_vec()).unwrap())
     }
 
-    /// Why this node cannot reach the other.
-    pub(crate) async fn refusal(&self, to: &Node) -> String {
+    /// Makes a call that must fail and returns its error message.
+    pub(crate) async fn call_error(&self, to: &Node) -> String {
         let error = self.call(to, Service::Control, 1).await.unwrap_err();
         error.to_string()
     }

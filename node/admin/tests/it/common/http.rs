@@ -1,4 +1,4 @@
-//! HTTP by hand, for what the client would never send.
+//! A raw HTTP client, for testing requests that `AdminClient` would never send.
 
 use std::time::Duration;
 
@@ -6,57 +6,59 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::common::Served;
+use crate::common::TestServer;
 
-/// Longer than any timeout of the server.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Longer than the server's header and body timeouts.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct RawResponse {
     pub(crate) status: u16,
+    /// The status line and headers, in lower case.
     pub(crate) head: String,
     pub(crate) body: String,
 }
 
-pub(crate) async fn get(served: &Served, path: &str) -> Answer {
+pub(crate) async fn get(server: &TestServer, path: &str) -> RawResponse {
     send(
-        served,
+        server,
         &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n"),
     )
     .await
 }
 
-/// `head` without its last empty line; the connection closes after the answer.
-pub(crate) async fn send(served: &Served, head: &str) -> Answer {
-    let text = raw(
-        served,
+/// Sends a request without a body. `head` must omit the final blank line; `Connection: close` is
+/// appended.
+pub(crate) async fn send(server: &TestServer, head: &str) -> RawResponse {
+    let text = send_raw(
+        server,
         format!("{head}Connection: close\r\n\r\n").as_bytes(),
     )
     .await;
     parse(&text)
 }
 
-pub(crate) fn parse(text: &str) -> Answer {
+pub(crate) fn parse(text: &str) -> RawResponse {
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((text, ""));
     let status = head.split(' ').nth(1).unwrap_or_default();
-    Answer {
+    RawResponse {
         status: status.parse().unwrap_or(0),
         head: head.to_ascii_lowercase(),
         body: body.to_owned(),
     }
 }
 
-/// Whatever comes back until the server closes.
-pub(crate) async fn raw(served: &Served, bytes: &[u8]) -> String {
-    let mut stream = TcpStream::connect(served.address).await.unwrap();
-    // It may be closed while we still send.
+/// Sends `bytes` and returns everything received until the server closes the connection.
+pub(crate) async fn send_raw(server: &TestServer, bytes: &[u8]) -> String {
+    let mut stream = TcpStream::connect(server.address).await.unwrap();
+    // The server may close the connection before everything is written.
     let _ = stream.write_all(bytes).await;
     read_to_end(&mut stream).await
 }
 
 pub(crate) async fn read_to_end(stream: &mut TcpStream) -> String {
-    let mut answer = Vec::new();
-    let ended = timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
-    let _ = ended.expect("the server closes in time");
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    let result = timeout(READ_TIMEOUT, stream.read_to_end(&mut response)).await;
+    let _ = result.expect("server did not close the connection in time");
+    String::from_utf8_lossy(&response).into_owned()
 }

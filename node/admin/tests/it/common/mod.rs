@@ -1,4 +1,5 @@
-//! Servers around a scripted node.
+//! Fixtures for the admin API tests: sample responses, and a test server backed by a
+//! `ScriptedNode`.
 
 pub(crate) mod http;
 #[allow(dead_code, reason = "shared with the node tests")]
@@ -18,27 +19,27 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-pub(crate) fn event() -> HistoryEvent {
+pub(crate) fn sample_event() -> HistoryEvent {
     HistoryEvent {
         revision: 1,
         time: "2030-01-01T00:00:00Z".to_owned(),
-        what: "formed".to_owned(),
+        event: "formed".to_owned(),
         by: None,
     }
 }
 
-pub(crate) fn work() -> Operation {
+pub(crate) fn sample_operation() -> Operation {
     Operation {
         kind: OperationKind::Join,
         step: "learner".to_owned(),
         done: Some(12),
         total: Some(34),
-        obstacle: None,
+        last_error: None,
         finished: None,
     }
 }
 
-pub(crate) fn token_info() -> TokenInfo {
+pub(crate) fn sample_token() -> TokenInfo {
     TokenInfo {
         id: "t1".to_owned(),
         role: quorate_admin::api::TokenRole::Core,
@@ -49,50 +50,50 @@ pub(crate) fn token_info() -> TokenInfo {
     }
 }
 
-/// Both servers around one node.
-pub(crate) struct Served {
+/// The Unix and TCP admin servers, both backed by the same scripted node.
+pub(crate) struct TestServer {
     pub(crate) node: Arc<ScriptedNode>,
     pub(crate) socket: PathBuf,
     pub(crate) address: SocketAddr,
-    pub(crate) folder: TempDir,
-    stops: Vec<oneshot::Sender<()>>,
-    servers: Vec<JoinHandle<()>>,
+    pub(crate) dir: TempDir,
+    shutdown_senders: Vec<oneshot::Sender<()>>,
+    tasks: Vec<JoinHandle<()>>,
 }
 
-impl Served {
+impl TestServer {
     pub(crate) async fn start() -> Self {
         let node = Arc::new(ScriptedNode::default());
         *node.script.lock().unwrap() = Script {
-            work: [work()].into(),
-            tokens: vec![token_info()],
-            history: vec![event()],
+            operations: [sample_operation()].into(),
+            tokens: vec![sample_token()],
+            history: vec![sample_event()],
             ..Script::default()
         };
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("admin.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("admin.sock");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut served = Self {
+        let mut server = Self {
             node: node.clone(),
             socket: socket.clone(),
             address: listener.local_addr().unwrap(),
-            folder,
-            stops: Vec::new(),
-            servers: Vec::new(),
+            dir,
+            shutdown_senders: Vec::new(),
+            tasks: Vec::new(),
         };
-        let stop = served.new_stop();
-        let bound = AdminSocket::bind(&socket).await.unwrap();
-        let unix = serve_unix(bound, node.clone(), stop);
-        served.servers.push(tokio::spawn(unix));
-        let stop = served.new_stop();
-        let tcp = async move { serve_tcp(listener, node, stop).await.unwrap() };
-        served.servers.push(tokio::spawn(tcp));
-        served
+        let shutdown = server.shutdown_signal();
+        let admin_socket = AdminSocket::bind(&socket).await.unwrap();
+        let unix = serve_unix(admin_socket, node.clone(), shutdown);
+        server.tasks.push(tokio::spawn(unix));
+        let shutdown = server.shutdown_signal();
+        let tcp = async move { serve_tcp(listener, node, shutdown).await.unwrap() };
+        server.tasks.push(tokio::spawn(tcp));
+        server
     }
 
-    fn new_stop(&mut self) -> impl Future<Output = ()> + Send + use<> {
-        let (stop, stopped) = oneshot::channel();
-        self.stops.push(stop);
-        stopped.map(|_| ())
+    fn shutdown_signal(&mut self) -> impl Future<Output = ()> + Send + use<> {
+        let (sender, receiver) = oneshot::channel();
+        self.shutdown_senders.push(sender);
+        receiver.map(|_| ())
     }
 
     pub(crate) fn unix_client(&self) -> AdminClient {
@@ -104,15 +105,15 @@ impl Served {
     }
 
     pub(crate) async fn stop(&mut self) {
-        self.stops.clear();
-        for server in self.servers.drain(..) {
-            let stopped = tokio::time::timeout(Duration::from_secs(60), server).await;
-            stopped.expect("shutdown hangs").unwrap();
+        self.shutdown_senders.clear();
+        for task in self.tasks.drain(..) {
+            let result = tokio::time::timeout(Duration::from_secs(60), task).await;
+            result.expect("server did not shut down in time").unwrap();
         }
     }
 }
 
-pub(crate) fn mode(path: &Path) -> u32 {
+pub(crate) fn permission_bits(path: &Path) -> u32 {
     use std::os::unix::fs::PermissionsExt;
     std::fs::metadata(path).unwrap().permissions().mode() & 0o777
 }

@@ -1,5 +1,5 @@
-//! A node that answers from a script, and remembers what it was asked. The tests
-//! of the command line have it too.
+//! A fake `AdminService` that returns scripted responses and records every call. Shared by the
+//! admin API tests and the CLI tests.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -12,17 +12,18 @@ use quorate_admin::api::{
     NodeState, NodeStatus, Operation, PersistentSessionInfo, PersistentSessionPage, Phase, Problem,
     Quorum, RouteInfo, RoutePage, Secret, SessionInfo, ThisNode, TokenInfo,
 };
-use quorate_admin::{AdminService, Check, ClientService, Metric, PageRequest, Reply};
+use quorate_admin::{AdminService, ClientService, HealthCheck, Metric, PageRequest, Reply};
 
+/// The responses that a `ScriptedNode` returns.
 pub(crate) struct Script {
     pub(crate) status: ClusterStatus,
-    /// One for each question; the last stays.
-    pub(crate) work: VecDeque<Operation>,
+    /// Each poll takes the next operation; the last one is repeated.
+    pub(crate) operations: VecDeque<Operation>,
     pub(crate) tokens: Vec<TokenInfo>,
     pub(crate) history: Vec<HistoryEvent>,
-    pub(crate) checks: Vec<Check>,
+    pub(crate) checks: Vec<HealthCheck>,
     pub(crate) metrics: Vec<Metric>,
-    /// What every call fails with.
+    /// If set, every fallible call fails with this problem.
     pub(crate) problem: Option<Problem>,
 }
 
@@ -36,7 +37,7 @@ impl Default for Script {
     fn default() -> Self {
         Self {
             status: status(),
-            work: VecDeque::new(),
+            operations: VecDeque::new(),
             tokens: Vec::new(),
             history: Vec::new(),
             checks: Vec::new(),
@@ -51,90 +52,95 @@ impl ScriptedNode {
         self.calls.lock().unwrap().clone()
     }
 
-    /// The calls that would have changed something.
+    /// Returns the recorded calls that would have changed state.
     pub(crate) fn changes(&self) -> Vec<String> {
-        let is_change = |call: &String| {
-            let reads = ["status", "history", "work", "list_", "show_", "match_"];
-            !reads.iter().any(|read| call.starts_with(read))
+        let is_mutating = |call: &String| {
+            let read_prefixes = ["status", "history", "operation", "list_", "show_", "match_"];
+            !read_prefixes.iter().any(|prefix| call.starts_with(prefix))
         };
-        self.calls().into_iter().filter(is_change).collect()
+        self.calls().into_iter().filter(is_mutating).collect()
     }
 
-    fn change<T: Send + 'static>(&self, call: impl Into<String>, answer: T) -> Reply<'_, T> {
-        self.answer(call, |_| answer)
-    }
-
-    fn answer<T: Send + 'static>(
+    fn respond_with<T: Send + 'static>(
         &self,
         call: impl Into<String>,
-        answer: impl FnOnce(&mut Script) -> T,
+        response: T,
+    ) -> Reply<'_, T> {
+        self.respond(call, |_| response)
+    }
+
+    /// Records `call` and returns the scripted problem, or else the result of `make_response`.
+    fn respond<T: Send + 'static>(
+        &self,
+        call: impl Into<String>,
+        make_response: impl FnOnce(&mut Script) -> T,
     ) -> Reply<'_, T> {
         self.calls.lock().unwrap().push(call.into());
         let mut script = self.script.lock().unwrap();
-        let answer = match script.problem.clone() {
+        let result = match script.problem.clone() {
             Some(problem) => Err(problem),
-            None => Ok(answer(&mut script)),
+            None => Ok(make_response(&mut script)),
         };
-        ready(answer).boxed()
+        ready(result).boxed()
     }
 }
 
 impl AdminService for ScriptedNode {
     fn status(&self) -> Reply<'_, ClusterStatus> {
-        self.answer("status", |script| script.status.clone())
+        self.respond("status", |script| script.status.clone())
     }
 
     fn history(&self, limit: u32) -> Reply<'_, Vec<HistoryEvent>> {
-        self.answer(format!("history {limit}"), |script| {
+        self.respond(format!("history {limit}"), |script| {
             let events = script.history.iter().take(limit as usize);
             events.cloned().collect()
         })
     }
 
     fn force_leave(&self, name: String) -> Reply<'_, ()> {
-        self.change(format!("force_leave {name}"), ())
+        self.respond_with(format!("force_leave {name}"), ())
     }
 
     fn init(&self) -> Reply<'_, ()> {
-        self.change("init", ())
+        self.respond_with("init", ())
     }
 
     fn join(&self, request: JoinRequest) -> Reply<'_, ()> {
         let token = request.token.map(|token| token.expose().to_owned());
         let (core, wipe) = (request.core, request.wipe);
-        self.change(format!("join {core} {token:?} {wipe}"), ())
+        self.respond_with(format!("join {core} {token:?} {wipe}"), ())
     }
 
     fn leave(&self) -> Reply<'_, ()> {
-        self.change("leave", ())
+        self.respond_with("leave", ())
     }
 
-    fn work(&self) -> Reply<'_, Option<Operation>> {
-        self.answer("work", |script| match script.work.len() {
-            0 | 1 => script.work.front().cloned(),
-            _ => script.work.pop_front(),
+    fn operation(&self) -> Reply<'_, Option<Operation>> {
+        self.respond("operation", |script| match script.operations.len() {
+            0 | 1 => script.operations.front().cloned(),
+            _ => script.operations.pop_front(),
         })
     }
 
     fn discovery(&self) -> Reply<'_, Option<DiscoveryStatus>> {
-        self.answer("discovery", |_| {
+        self.respond("discovery", |_| {
             Some(DiscoveryStatus {
                 strategy: "dns".to_owned(),
                 enabled: true,
-                answered_s: Some(2),
+                last_success_s: Some(2),
                 found: vec![DiscoveredAddress {
                     address: "10.0.0.1:4370".to_owned(),
-                    answer: None,
+                    status: None,
                 }],
                 problem: None,
                 hint: None,
-                waits_for: None,
+                waiting_for: None,
             })
         })
     }
 
     fn set_discovery(&self, enabled: bool) -> Reply<'_, ()> {
-        self.change(format!("set_discovery {enabled}"), ())
+        self.respond_with(format!("set_discovery {enabled}"), ())
     }
 
     fn create_token(&self, request: CreateTokenRequest) -> Reply<'_, NewToken> {
@@ -144,30 +150,30 @@ impl AdminService for ScriptedNode {
             role: request.role,
             expires: "2030-01-01T00:00:00Z".to_owned(),
         };
-        self.change(format!("create_token {}", request.ttl_s), token)
+        self.respond_with(format!("create_token {}", request.ttl_s), token)
     }
 
     fn list_tokens(&self) -> Reply<'_, Vec<TokenInfo>> {
-        self.answer("list_tokens", |script| script.tokens.clone())
+        self.respond("list_tokens", |script| script.tokens.clone())
     }
 
     fn revoke_token(&self, id: String) -> Reply<'_, ()> {
-        self.change(format!("revoke_token {id}"), ())
+        self.respond_with(format!("revoke_token {id}"), ())
     }
 
-    fn rotate_authority(&self) -> Reply<'_, ()> {
-        self.change("rotate_authority", ())
+    fn rotate_ca(&self) -> Reply<'_, ()> {
+        self.respond_with("rotate_ca", ())
     }
 
-    fn finish_rotation(&self) -> Reply<'_, ()> {
-        self.change("finish_rotation", ())
+    fn finish_ca_rotation(&self) -> Reply<'_, ()> {
+        self.respond_with("finish_ca_rotation", ())
     }
 
     fn clients(&self) -> &dyn ClientService {
         self
     }
 
-    fn health(&self) -> Vec<Check> {
+    fn health(&self) -> Vec<HealthCheck> {
         self.script.lock().unwrap().checks.clone()
     }
 
@@ -176,6 +182,7 @@ impl AdminService for ScriptedNode {
     }
 }
 
+/// Returns the default scripted status: a healthy cluster of two cores.
 pub(crate) fn status() -> ClusterStatus {
     let node = |name: &str, state| NodeStatus {
         name: name.to_owned(),
@@ -212,51 +219,61 @@ pub(crate) fn status() -> ClusterStatus {
     }
 }
 
-/// One client, one route and one ban, and more of each.
+/// Returns fixed pages with one item each. The client and session pages have a next page.
 impl ClientService for ScriptedNode {
-    fn list_clients(&self, span: PageRequest) -> Reply<'_, ClientPage> {
-        self.answer(format!("list_clients {}", shown(&span)), |_| ClientPage {
-            clients: vec![client(&["a/b"])],
-            total: 7,
-            next: Some("it's next".to_owned()),
+    fn list_clients(&self, page: PageRequest) -> Reply<'_, ClientPage> {
+        self.respond(format!("list_clients {}", format_page(&page)), |_| {
+            ClientPage {
+                clients: vec![sample_client(&["a/b"])],
+                total: 7,
+                next: Some("it's next".to_owned()),
+            }
         })
     }
 
     fn show_client(&self, id: String) -> Reply<'_, ClientInfo> {
-        self.answer(format!("show_client {id}"), |_| client(&["a/b", "c/#"]))
+        self.respond(format!("show_client {id}"), |_| {
+            sample_client(&["a/b", "c/#"])
+        })
     }
 
     fn kick_client(&self, id: String) -> Reply<'_, ()> {
-        self.change(format!("kick_client {id}"), ())
+        self.respond_with(format!("kick_client {id}"), ())
     }
 
-    fn list_sessions(&self, span: PageRequest) -> Reply<'_, PersistentSessionPage> {
-        self.answer(format!("list_sessions {}", shown(&span)), |_| {
+    fn list_sessions(&self, page: PageRequest) -> Reply<'_, PersistentSessionPage> {
+        self.respond(format!("list_sessions {}", format_page(&page)), |_| {
             session_page()
         })
     }
 
-    fn neediest_sessions(&self, limit: u32) -> Reply<'_, PersistentSessionPage> {
-        self.answer(format!("neediest_sessions {limit}"), |_| session_page())
+    fn list_sessions_by_backlog(&self, limit: u32) -> Reply<'_, PersistentSessionPage> {
+        self.respond(format!("list_sessions_by_backlog {limit}"), |_| {
+            session_page()
+        })
     }
 
     fn show_session(&self, client: String) -> Reply<'_, PersistentSessionInfo> {
-        self.answer(format!("show_session {client}"), |_| session(&["a/b"]))
+        self.respond(format!("show_session {client}"), |_| {
+            sample_session(&["a/b"])
+        })
     }
 
-    fn list_routes(&self, span: PageRequest) -> Reply<'_, RoutePage> {
-        self.answer(format!("list_routes {}", shown(&span)), |_| route_page())
+    fn list_routes(&self, page: PageRequest) -> Reply<'_, RoutePage> {
+        self.respond(format!("list_routes {}", format_page(&page)), |_| {
+            route_page()
+        })
     }
 
-    fn match_routes(&self, topic: String, span: PageRequest) -> Reply<'_, RoutePage> {
-        let asked = format!("match_routes {topic} {}", shown(&span));
-        self.answer(asked, |_| route_page())
+    fn match_routes(&self, topic: String, page: PageRequest) -> Reply<'_, RoutePage> {
+        let call = format!("match_routes {topic} {}", format_page(&page));
+        self.respond(call, |_| route_page())
     }
 
-    fn list_bans(&self, span: PageRequest) -> Reply<'_, BanPage> {
-        self.answer(format!("list_bans {}", shown(&span)), |_| BanPage {
+    fn list_bans(&self, page: PageRequest) -> Reply<'_, BanPage> {
+        self.respond(format!("list_bans {}", format_page(&page)), |_| BanPage {
             bans: vec![BanInfo {
-                who: "user:mallory".to_owned(),
+                subject: "user:mallory".to_owned(),
                 reason: "too loud".to_owned(),
                 until: None,
             }],
@@ -266,29 +283,29 @@ impl ClientService for ScriptedNode {
     }
 
     fn ban(&self, request: BanRequest) -> Reply<'_, ()> {
-        let (who, ttl_s, reason) = (request.who, request.ttl_s, request.reason);
-        self.change(format!("ban {who} {ttl_s:?} {reason}"), ())
+        let (subject, ttl_s, reason) = (request.subject, request.ttl_s, request.reason);
+        self.respond_with(format!("ban {subject} {ttl_s:?} {reason}"), ())
     }
 
-    fn unban(&self, who: String) -> Reply<'_, ()> {
-        self.change(format!("unban {who}"), ())
+    fn unban(&self, subject: String) -> Reply<'_, ()> {
+        self.respond_with(format!("unban {subject}"), ())
     }
 }
 
-fn shown(span: &PageRequest) -> String {
-    format!("{:?} {}", span.from, span.limit)
+fn format_page(page: &PageRequest) -> String {
+    format!("{:?} {}", page.from, page.limit)
 }
 
-fn session(filters: &[&str]) -> PersistentSessionInfo {
+fn sample_session(filters: &[&str]) -> PersistentSessionInfo {
     PersistentSessionInfo {
         client: "meter-7".to_owned(),
         node: None,
-        ends: Some("2026-12-24T18:00:00Z".to_owned()),
-        behind: 12_345,
-        waiting: Some(BacklogInfo {
+        expires: Some("2026-12-24T18:00:00Z".to_owned()),
+        lag: 12_345,
+        backlog: Some(BacklogInfo {
             messages: 12,
             bytes: 3_400,
-            is_all: true,
+            complete: true,
         }),
         subscriptions: 1,
         filters: filters.iter().map(ToString::to_string).collect(),
@@ -297,13 +314,13 @@ fn session(filters: &[&str]) -> PersistentSessionInfo {
 
 fn session_page() -> PersistentSessionPage {
     PersistentSessionPage {
-        sessions: vec![session(&[])],
+        sessions: vec![sample_session(&[])],
         total: 3,
         next: Some("next".to_owned()),
     }
 }
 
-fn client(filters: &[&str]) -> ClientInfo {
+fn sample_client(filters: &[&str]) -> ClientInfo {
     ClientInfo {
         id: "meter-7".to_owned(),
         node: "rep1@127.0.0.1".to_owned(),

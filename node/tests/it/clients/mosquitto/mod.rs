@@ -1,5 +1,8 @@
-//! mosquitto_pub and mosquitto_sub of Debian: a process for each client. Debian builds
-//! them without WebSocket, so there is TCP and TLS.
+//! Interoperability tests with `mosquitto_pub` and `mosquitto_sub`, one process per client. Debian
+//! builds them without WebSocket support, so only TCP and TLS are covered.
+//!
+//! `publisher` and `subscriber` wrap the two programs; `both_versions` and `only_v5` hold the
+//! scenarios.
 
 mod both_versions;
 mod only_v5;
@@ -11,120 +14,126 @@ use std::process::Command;
 use std::sync::Arc;
 
 use crate::clients::matrix::{Scenario, Transport, Version};
-use crate::clients::served::Served;
+use crate::clients::shared_cluster::SharedCluster;
 
 #[test]
 #[ignore = "needs mosquitto_pub and mosquitto_sub"]
 fn mosquitto_over_tcp() {
-    check(Transport::Tcp);
+    run_scenarios(Transport::Tcp);
 }
 
 #[test]
 #[ignore = "needs mosquitto_pub and mosquitto_sub"]
 fn mosquitto_over_tls() {
-    check(Transport::Tls);
+    run_scenarios(Transport::Tls);
 }
 
-fn check(transport: Transport) {
-    let served = Served::shared();
+/// Runs every supported scenario over `transport` in both protocol versions.
+fn run_scenarios(transport: Transport) {
+    let cluster = SharedCluster::get_or_start();
     let mut failed = Vec::new();
     for version in Version::ALL {
-        for scenario in Scenario::all_of(version) {
-            let way = Way {
-                served: Arc::clone(&served),
+        for scenario in Scenario::for_version(version) {
+            let connector = Connector {
+                cluster: Arc::clone(&cluster),
                 transport,
                 version,
             };
-            let what = format!(
+            let label = format!(
                 "{} over {} in {}",
                 scenario.name(),
                 transport.name(),
                 version.name()
             );
-            match why_not(scenario) {
-                Some(why) => println!("without {what}: {why}"),
-                None if panic::catch_unwind(|| run(scenario, &way)).is_ok() => {
-                    println!("ok {what}");
+            match skip_reason(scenario) {
+                Some(reason) => println!("skipped {label}: {reason}"),
+                None if panic::catch_unwind(|| run_scenario(scenario, &connector)).is_ok() => {
+                    println!("ok {label}");
                 }
-                None => failed.push(what),
+                None => failed.push(label),
             }
         }
     }
     assert_eq!(failed, Vec::<String>::new());
 }
 
-/// How a client gets to the broker.
-struct Way {
-    served: Arc<Served>,
+/// Starts mosquitto clients with a given transport and protocol version.
+struct Connector {
+    cluster: Arc<SharedCluster>,
     transport: Transport,
     version: Version,
 }
 
-impl Way {
-    fn command(&self, program: &str, id: &str) -> Command {
-        // Into a pipe, what `-d` says would come when there are some kilobytes of it.
+impl Connector {
+    /// Builds the command for `program`. The length of `client_id` selects one of the two nodes;
+    /// with an empty ID the broker assigns one.
+    fn command(&self, program: &str, client_id: &str) -> Command {
+        // Force line buffering: on a pipe, the `-d` debug output would only appear once several
+        // kilobytes had accumulated.
         let mut command = Command::new("stdbuf");
         command.args(["-oL", program]);
-        let port = self.served.ports(self.transport)[id.len() % 2].to_string();
+        let port = self.cluster.ports(self.transport)[client_id.len() % 2].to_string();
         command.args(["-d", "-h", "127.0.0.1", "-p", &port]);
         command.args(match self.version {
             Version::V3_1_1 => ["-V", "mqttv311"],
             Version::V5 => ["-V", "mqttv5"],
         });
-        if !id.is_empty() {
-            command.args(["-i", id]);
+        if !client_id.is_empty() {
+            command.args(["-i", client_id]);
         }
         if self.transport == Transport::Tls {
-            command.arg("--cafile").arg(self.served.ca());
+            command.arg("--cafile").arg(self.cluster.ca_path());
         }
         command
     }
 }
 
-/// What these two cannot show.
-fn why_not(scenario: Scenario) -> Option<&'static str> {
+/// Returns why the mosquitto clients cannot run `scenario`, or `None` if they can.
+fn skip_reason(scenario: Scenario) -> Option<&'static str> {
     match scenario {
         Scenario::TakeOver => {
-            Some("each connects anew at once, so they would take over from each other for ever")
+            Some("the clients reconnect at once, so they would take over each other forever")
         }
-        Scenario::NoLocal => Some("there is no option for it"),
+        Scenario::NoLocal => Some("the clients have no option for No Local"),
         Scenario::RetainHandling => {
-            Some("there is no option but for 2, and that hides retained messages by itself")
+            Some("only value 2 has an option, which also hides retained messages locally")
         }
-        Scenario::TopicAliasToClient => Some("they look no alias up"),
+        Scenario::TopicAliasToClient => Some("the clients do not resolve topic aliases"),
         _ => None,
     }
 }
 
-fn run(scenario: Scenario, way: &Way) {
-    let name = format!(
+fn run_scenario(scenario: Scenario, connector: &Connector) {
+    let prefix = format!(
         "mosquitto-{}-{}-{}",
         scenario.name(),
-        way.transport.name(),
-        way.version.name()
+        connector.transport.name(),
+        connector.version.name()
     );
-    let name = name.as_str();
+    let prefix = prefix.as_str();
     match scenario {
-        Scenario::Qos0 => both_versions::round_trip(way, name, 0),
-        Scenario::Qos1 => both_versions::round_trip(way, name, 1),
-        Scenario::Qos2 => both_versions::round_trip(way, name, 2),
-        Scenario::Burst => both_versions::burst(way, name),
-        Scenario::Retained => both_versions::retained(way, name),
-        Scenario::Will => both_versions::will(way, name),
-        Scenario::NoWillAfterDisconnect => both_versions::no_will_after_disconnect(way, name),
-        Scenario::SessionResume => both_versions::session_resume(way, name),
-        Scenario::SharedSubscription => both_versions::shared_subscription(way, name),
-        Scenario::MessageProperties => only_v5::message_properties(way, name),
-        Scenario::MessageExpiry => only_v5::message_expiry(way, name),
-        Scenario::SubscriptionIdentifiers => only_v5::subscription_identifiers(way, name),
-        Scenario::RetainAsPublished => only_v5::retain_as_published(way, name),
-        Scenario::TopicAliasToBroker => only_v5::topic_alias_to_broker(way, name),
-        Scenario::ReasonCodes => only_v5::reason_codes(way, name),
-        Scenario::WillProperties => only_v5::will_properties(way, name),
-        Scenario::AssignedClientId => only_v5::assigned_client_id(way, name),
+        Scenario::Qos0 => both_versions::round_trip(connector, prefix, 0),
+        Scenario::Qos1 => both_versions::round_trip(connector, prefix, 1),
+        Scenario::Qos2 => both_versions::round_trip(connector, prefix, 2),
+        Scenario::Burst => both_versions::burst(connector, prefix),
+        Scenario::Retained => both_versions::retained(connector, prefix),
+        Scenario::Will => both_versions::will(connector, prefix),
+        Scenario::NoWillAfterDisconnect => {
+            both_versions::no_will_after_disconnect(connector, prefix);
+        }
+        Scenario::SessionResume => both_versions::session_resume(connector, prefix),
+        Scenario::SharedSubscription => both_versions::shared_subscription(connector, prefix),
+        Scenario::MessageProperties => only_v5::message_properties(connector, prefix),
+        Scenario::MessageExpiry => only_v5::message_expiry(connector, prefix),
+        Scenario::SubscriptionIdentifiers => only_v5::subscription_identifiers(connector, prefix),
+        Scenario::RetainAsPublished => only_v5::retain_as_published(connector, prefix),
+        Scenario::TopicAliasToBroker => only_v5::topic_alias_to_broker(connector, prefix),
+        Scenario::ReasonCodes => only_v5::reason_codes(connector, prefix),
+        Scenario::WillProperties => only_v5::will_properties(connector, prefix),
+        Scenario::AssignedClientId => only_v5::assigned_client_id(connector, prefix),
         Scenario::TakeOver
         | Scenario::NoLocal
         | Scenario::RetainHandling
-        | Scenario::TopicAliasToClient => panic!("{scenario:?} is left out"),
+        | Scenario::TopicAliasToClient => panic!("{scenario:?} should have been skipped"),
     }
 }

@@ -1,51 +1,58 @@
-//! One run of mosquitto_pub.
+//! Publishes test messages by running `mosquitto_pub` once per call.
 
 use std::io::Write;
 use std::process::Stdio;
 
-use super::Way;
+use super::Connector;
 
-impl Way {
-    /// With QoS 1. Returns what the client said.
+impl Connector {
+    /// Publishes `payload` at QoS 1 and returns the debug output of `mosquitto_pub`.
     #[track_caller]
-    pub(super) fn publish(&self, id: &str, topic: &str, payload: &str) -> String {
-        self.publish_with(id, topic, payload.as_bytes(), &["-q", "1"])
+    pub(super) fn publish(&self, client_id: &str, topic: &str, payload: &str) -> String {
+        self.publish_with(client_id, topic, payload.as_bytes(), &["-q", "1"])
     }
 
+    /// Publishes `payload` with extra command-line `options` and returns the debug output.
     #[track_caller]
     pub(super) fn publish_with(
         &self,
-        id: &str,
+        client_id: &str,
         topic: &str,
         payload: &[u8],
         options: &[&str],
     ) -> String {
-        // The whole input as one message, which must not be empty.
-        let how = if payload.is_empty() { "-n" } else { "-s" };
-        self.feed(id, payload, &[&["-t", topic, how], options].concat())
+        // `-s` sends all of stdin as one message but rejects empty input; `-n` sends an empty
+        // message.
+        let payload_flag = if payload.is_empty() { "-n" } else { "-s" };
+        self.run_publisher(
+            client_id,
+            payload,
+            &[&["-t", topic, payload_flag], options].concat(),
+        )
     }
 
-    /// One message a line, without waiting for an acknowledgement between them.
+    /// Publishes one message per line, without waiting for acknowledgements in between.
     #[track_caller]
-    pub(super) fn publish_lines(&self, id: &str, topic: &str, lines: &[String], qos: u8) {
+    pub(super) fn publish_lines(&self, client_id: &str, topic: &str, lines: &[String], qos: u8) {
         let input = lines.join("\n") + "\n";
         let options = ["-t", topic, "-l", "-q", &qos.to_string()];
-        self.feed(id, input.as_bytes(), &options);
+        self.run_publisher(client_id, input.as_bytes(), &options);
     }
 
+    /// Runs `mosquitto_pub` with `input` on stdin, asserts success and returns its stdout.
     #[track_caller]
-    fn feed(&self, id: &str, bytes: &[u8], options: &[&str]) -> String {
-        let mut command = self.command("mosquitto_pub", id);
+    fn run_publisher(&self, client_id: &str, input: &[u8], options: &[&str]) -> String {
+        let mut command = self.command("mosquitto_pub", client_id);
         command.args(options).stdin(Stdio::piped());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("mosquitto_pub can be run");
-        let mut input = child.stdin.take().unwrap();
-        input.write_all(bytes).unwrap();
-        drop(input);
+        let mut child = command.spawn().expect("failed to start mosquitto_pub");
+        let mut stdin = child.stdin.take().unwrap();
+        stdin.write_all(input).unwrap();
+        drop(stdin);
         let output = child.wait_with_output().unwrap();
-        let said = String::from_utf8(output.stdout).unwrap();
-        let errors = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success(), "{said}{errors}");
-        said
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success(), "{stdout}{stderr}");
+        stdout
     }
 }

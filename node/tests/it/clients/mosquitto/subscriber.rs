@@ -1,4 +1,4 @@
-//! One mosquitto_sub, and what it prints.
+//! A test subscriber that runs `mosquitto_sub` and parses the messages it prints.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
@@ -6,21 +6,23 @@ use std::process::{Child, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 
-use super::Way;
-use crate::support::wait::PATIENCE;
+use super::Connector;
+use crate::support::wait::WAIT_TIMEOUT;
 
-/// A line for each message, among those that `-d` brings.
-const FORMAT: &str = "message\t%t\t%q\t%r\t%x\t%E\t%S\t%C\t%P\t%R\t%D\t%F";
+/// The `-F` output format: one tab-separated line per message. The leading `message` tells these
+/// lines apart from the `-d` debug output.
+const OUTPUT_FORMAT: &str = "message\t%t\t%q\t%r\t%x\t%E\t%S\t%C\t%P\t%R\t%D\t%F";
 
+/// A received message. The fields after `payload` are MQTT 5.0 properties as printed, and are empty
+/// if the property is absent.
 #[derive(Debug)]
 pub(super) struct Message {
     pub(super) topic: String,
     pub(super) qos: u8,
     pub(super) retain: bool,
     pub(super) payload: Vec<u8>,
-    /// The rest is empty where there is none.
     pub(super) expiry_s: String,
-    pub(super) identifiers: String,
+    pub(super) subscription_ids: String,
     pub(super) content_type: String,
     pub(super) user_properties: String,
     pub(super) response_topic: String,
@@ -29,70 +31,79 @@ pub(super) struct Message {
 }
 
 impl Message {
-    fn read(line: &str) -> Option<Self> {
+    /// Parses a line in `OUTPUT_FORMAT`. Returns `None` for debug output.
+    fn parse(line: &str) -> Option<Self> {
         let fields: Vec<_> = line.strip_prefix("message\t")?.split('\t').collect();
-        let [topic, qos, retain, payload, rest @ ..] = &fields[..] else {
-            panic!("{line:?}");
+        let [topic, qos, retain, payload, properties @ ..] = &fields[..] else {
+            panic!("too few fields: {line:?}");
         };
         let [
-            expiry,
-            identifiers,
-            content,
-            pairs,
-            response,
-            correlation,
-            format,
-        ] = rest
+            expiry_s,
+            subscription_ids,
+            content_type,
+            user_properties,
+            response_topic,
+            correlation_data,
+            payload_format,
+        ] = properties
         else {
-            panic!("{line:?}");
+            panic!("wrong number of properties: {line:?}");
         };
         Some(Self {
             topic: (*topic).to_owned(),
             qos: qos.parse().unwrap(),
             retain: *retain == "1",
-            payload: unhex(payload),
-            expiry_s: (*expiry).to_owned(),
-            identifiers: (*identifiers).to_owned(),
-            content_type: (*content).to_owned(),
-            user_properties: (*pairs).to_owned(),
-            response_topic: (*response).to_owned(),
-            correlation_data: (*correlation).to_owned(),
-            payload_format: (*format).to_owned(),
+            payload: decode_hex(payload),
+            expiry_s: (*expiry_s).to_owned(),
+            subscription_ids: (*subscription_ids).to_owned(),
+            content_type: (*content_type).to_owned(),
+            user_properties: (*user_properties).to_owned(),
+            response_topic: (*response_topic).to_owned(),
+            correlation_data: (*correlation_data).to_owned(),
+            payload_format: (*payload_format).to_owned(),
         })
     }
 }
 
-fn unhex(text: &str) -> Vec<u8> {
-    let digits = text.as_bytes().chunks(2);
+fn decode_hex(hex: &str) -> Vec<u8> {
+    let digits = hex.as_bytes().chunks(2);
     let digits = digits.map(|pair| str::from_utf8(pair).unwrap());
     digits
         .map(|pair| u8::from_str_radix(pair, 16).unwrap())
         .collect()
 }
 
+/// A running `mosquitto_sub` process. Killed on drop.
 pub(super) struct Subscriber {
     child: Child,
     lines: Receiver<String>,
+    /// Messages parsed from the output but not yet returned by `receive`.
     messages: VecDeque<Message>,
-    pub(super) granted: u8,
-    /// The id that the client goes by.
-    pub(super) id: String,
+    /// The QoS granted for the first filter.
+    pub(super) granted_qos: u8,
+    /// The client ID in use, which the broker may have assigned.
+    pub(super) client_id: String,
 }
 
-impl Way {
-    /// Subscribed to all of the filters, once it is made.
+impl Connector {
+    /// Starts `mosquitto_sub` and waits until it has subscribed to all `filters`.
     #[track_caller]
-    pub(super) fn subscribe(&self, id: &str, filters: &[&str], options: &[&str]) -> Subscriber {
-        let mut command = self.command("mosquitto_sub", id);
-        command.args(["-F", FORMAT]).args(options);
+    pub(super) fn subscribe(
+        &self,
+        client_id: &str,
+        filters: &[&str],
+        options: &[&str],
+    ) -> Subscriber {
+        let mut command = self.command("mosquitto_sub", client_id);
+        command.args(["-F", OUTPUT_FORMAT]).args(options);
         for filter in filters {
             command.args(["-t", filter]);
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("mosquitto_sub can be run");
+        let mut child = command.spawn().expect("failed to start mosquitto_sub");
         let output = BufReader::new(child.stdout.take().unwrap());
         let (sender, lines) = sync_channel(1_000);
-        // Ends with the process.
+        // The reader thread exits when the process does.
         thread::spawn(move || {
             for line in output.lines() {
                 if sender.send(line.unwrap()).is_err() {
@@ -104,8 +115,8 @@ impl Way {
             child,
             lines,
             messages: VecDeque::new(),
-            granted: u8::MAX,
-            id: String::new(),
+            granted_qos: u8::MAX,
+            client_id: String::new(),
         };
         subscriber.wait_subscribed();
         subscriber
@@ -115,21 +126,23 @@ impl Way {
 impl Subscriber {
     #[track_caller]
     fn wait_subscribed(&mut self) {
-        let connected = self.wait_line(|line| line.contains(" received CONNACK (0)"));
-        self.id = connected.split(' ').nth(1).unwrap().to_owned();
-        let subscribed = self.wait_line(|line| line.starts_with("Subscribed "));
-        let codes = subscribed.split_once("): ").unwrap().1;
-        self.granted = codes.split(", ").next().unwrap().parse().unwrap();
+        let connack_line = self.wait_for_line(|line| line.contains(" received CONNACK (0)"));
+        self.client_id = connack_line.split(' ').nth(1).unwrap().to_owned();
+        let suback_line = self.wait_for_line(|line| line.starts_with("Subscribed "));
+        let codes = suback_line.split_once("): ").unwrap().1;
+        self.granted_qos = codes.split(", ").next().unwrap().parse().unwrap();
     }
 
+    /// Returns the next debug line that matches `predicate`, queueing any messages before it.
     #[track_caller]
-    fn wait_line(&mut self, is_it: impl Fn(&str) -> bool) -> String {
+    fn wait_for_line(&mut self, predicate: impl Fn(&str) -> bool) -> String {
         loop {
-            let line = self.lines.recv_timeout(PATIENCE);
-            let line = line.expect("mosquitto_sub says something in time");
-            if let Some(message) = Message::read(&line) {
+            let line = self.lines.recv_timeout(WAIT_TIMEOUT);
+            let line =
+                line.expect("mosquitto_sub exited or timed out before printing the expected line");
+            if let Some(message) = Message::parse(&line) {
                 self.messages.push_back(message);
-            } else if is_it(&line) {
+            } else if predicate(&line) {
                 return line;
             }
         }
@@ -138,34 +151,34 @@ impl Subscriber {
     #[track_caller]
     pub(super) fn receive(&mut self) -> Message {
         while self.messages.is_empty() {
-            let line = self.lines.recv_timeout(PATIENCE);
-            let line = line.expect("mosquitto_sub prints a message in time");
-            self.messages.extend(Message::read(&line));
+            let line = self.lines.recv_timeout(WAIT_TIMEOUT);
+            let line = line.expect("mosquitto_sub exited or timed out before printing a message");
+            self.messages.extend(Message::parse(&line));
         }
         self.messages.pop_front().unwrap()
     }
 
-    /// The payloads that come before this one, which comes at last.
+    /// Receives until a message with `payload` arrives, and returns the payloads before it.
     #[track_caller]
     pub(super) fn receive_until(&mut self, payload: &str) -> Vec<String> {
-        let mut before = Vec::new();
+        let mut preceding = Vec::new();
         loop {
             let message = String::from_utf8(self.receive().payload).unwrap();
             if message == payload {
-                return before;
+                return preceding;
             }
-            before.push(message);
+            preceding.push(message);
         }
     }
 
-    /// Waits until it has left by itself, with a DISCONNECT.
+    /// Waits until the client has sent DISCONNECT and exited on its own.
     #[track_caller]
-    pub(super) fn wait_left(mut self) {
-        self.wait_line(|line| line.ends_with(" sending DISCONNECT"));
+    pub(super) fn wait_for_exit(mut self) {
+        self.wait_for_line(|line| line.ends_with(" sending DISCONNECT"));
         assert!(self.child.wait().unwrap().success());
     }
 
-    /// With SIGKILL: the broker hears nothing but the end of the connection.
+    /// Kills the process with SIGKILL, so the connection closes without a DISCONNECT.
     pub(super) fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -174,7 +187,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

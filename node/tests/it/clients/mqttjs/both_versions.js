@@ -1,4 +1,7 @@
-// What MQTT 3.1.1 and 5.0 have in common.
+// Scenarios common to MQTT 3.1.1 and 5.0, run with MQTT.js.
+//
+// Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
+// that a message is not delivered, they publish an `end` marker and check what precedes it.
 
 "use strict";
 
@@ -12,52 +15,52 @@ const PAYLOADS = [
 ];
 const SESSION_TAKEN_OVER = 0x8e;
 
-async function roundTrip(broker, name, qos) {
-  const subscriber = await broker.client(`${name}-subscriber`);
-  const lower = await broker.client(`${name}-lower`);
-  const publisher = await broker.client(`${name}-publisher`);
-  assert.equal(await subscriber.subscribe(`${name}/+`, qos), qos);
-  assert.equal(await lower.subscribe(`${name}/+`, 0), 0);
+async function roundTrip(broker, prefix, qos) {
+  const subscriber = await broker.client(`${prefix}-subscriber`);
+  const qos0Subscriber = await broker.client(`${prefix}-lower`);
+  const publisher = await broker.client(`${prefix}-publisher`);
+  assert.equal(await subscriber.subscribe(`${prefix}/+`, qos), qos);
+  assert.equal(await qos0Subscriber.subscribe(`${prefix}/+`, 0), 0);
   for (const payload of PAYLOADS) {
-    await publisher.publish(`${name}/a`, payload, { qos });
+    await publisher.publish(`${prefix}/a`, payload, { qos });
   }
-  for (const [receiver, granted] of [[subscriber, qos], [lower, 0]]) {
+  for (const [receiver, grantedQos] of [[subscriber, qos], [qos0Subscriber, 0]]) {
     for (const payload of PAYLOADS) {
       const message = await receiver.receive();
-      assert.equal(message.topic, `${name}/a`);
-      assert.equal(message.qos, granted);
+      assert.equal(message.topic, `${prefix}/a`);
+      assert.equal(message.qos, grantedQos);
       assert.deepEqual([message.retain, message.dup], [false, false]);
       assert.ok(message.payload.equals(payload), `${message.payload.length} bytes`);
     }
   }
-  await end(subscriber, lower, publisher);
+  await disconnectAll(subscriber, qos0Subscriber, publisher);
 }
 
-// Takes the message that ends a retained one.
-async function seeItGone(...clients) {
+// Receives, on each client, the empty message that deletes a retained message.
+async function expectRetainedDeletion(...clients) {
   for (const client of clients) {
     assert.equal((await client.receive()).payload.length, 0);
   }
 }
 
-// MQTT.js fails when a message comes to a client that is being ended: all have to have come.
-async function end(...clients) {
+// MQTT.js fails if a message arrives while it is disconnecting, so receive all messages first.
+async function disconnectAll(...clients) {
   for (const client of clients) {
     await client.disconnect();
   }
 }
 
 const scenarios = {
-  "qos-0": (broker, name) => roundTrip(broker, name, 0),
-  "qos-1": (broker, name) => roundTrip(broker, name, 1),
-  "qos-2": (broker, name) => roundTrip(broker, name, 2),
+  "qos-0": (broker, prefix) => roundTrip(broker, prefix, 0),
+  "qos-1": (broker, prefix) => roundTrip(broker, prefix, 1),
+  "qos-2": (broker, prefix) => roundTrip(broker, prefix, 2),
 
-  async burst(broker, name) {
-    const subscriber = await broker.client(`${name}-subscriber`);
-    const publisher = await broker.client(`${name}-publisher`);
+  async burst(broker, prefix) {
+    const subscriber = await broker.client(`${prefix}-subscriber`);
+    const publisher = await broker.client(`${prefix}-publisher`);
     const sent = Array.from({ length: 300 }, (_, number) => String(number));
     for (const qos of [0, 1, 2]) {
-      const topic = `${name}/${qos}`;
+      const topic = `${prefix}/${qos}`;
       await subscriber.subscribe(topic, qos);
       await publisher.publishAll(topic, sent, qos);
       for (const payload of sent) {
@@ -66,139 +69,144 @@ const scenarios = {
         assert.deepEqual([message.topic, message.qos], [topic, qos]);
       }
     }
-    await publisher.publish(`${name}/2`, "end", { qos: 2 });
+    await publisher.publish(`${prefix}/2`, "end", { qos: 2 });
     assert.deepEqual(await subscriber.receiveUntil("end"), []);
-    await end(subscriber, publisher);
+    await disconnectAll(subscriber, publisher);
   },
 
-  async retained(broker, name) {
-    const publisher = await broker.client(`${name}-publisher`);
-    const witness = await broker.client(`${name}-witness`);
-    await witness.subscribe(`${name}/#`, 1);
+  async retained(broker, prefix) {
+    const publisher = await broker.client(`${prefix}-publisher`);
+    const watcher = await broker.client(`${prefix}-watcher`);
+    await watcher.subscribe(`${prefix}/#`, 1);
     for (const payload of ["old", "kept"]) {
-      await publisher.publish(`${name}/a`, payload, { retain: true });
-      const seen = await witness.receive();
-      assert.deepEqual([seen.payload.toString(), seen.retain], [payload, false]);
+      await publisher.publish(`${prefix}/a`, payload, { retain: true });
+      const liveMessage = await watcher.receive();
+      assert.deepEqual([liveMessage.payload.toString(), liveMessage.retain], [payload, false]);
     }
-    const late = await broker.client(`${name}-late`);
-    await late.subscribe(`${name}/+`, 1);
-    const kept = await late.receive();
-    assert.deepEqual([kept.topic, kept.payload.toString()], [`${name}/a`, "kept"]);
-    assert.deepEqual([kept.qos, kept.retain], [1, true]);
-    await publisher.publish(`${name}/a`, "", { retain: true });
-    await seeItGone(witness, late);
-    const later = await broker.client(`${name}-later`);
-    await later.subscribe(`${name}/+`, 1);
-    await publisher.publish(`${name}/a`, "end");
-    for (const client of [witness, late, later]) {
+    const lateSubscriber = await broker.client(`${prefix}-late`);
+    await lateSubscriber.subscribe(`${prefix}/+`, 1);
+    const stored = await lateSubscriber.receive();
+    assert.deepEqual([stored.topic, stored.payload.toString()], [`${prefix}/a`, "kept"]);
+    assert.deepEqual([stored.qos, stored.retain], [1, true]);
+    await publisher.publish(`${prefix}/a`, "", { retain: true });
+    await expectRetainedDeletion(watcher, lateSubscriber);
+    const lastSubscriber = await broker.client(`${prefix}-later`);
+    await lastSubscriber.subscribe(`${prefix}/+`, 1);
+    await publisher.publish(`${prefix}/a`, "end");
+    for (const client of [watcher, lateSubscriber, lastSubscriber]) {
       assert.deepEqual(await client.receiveUntil("end"), []);
     }
-    await end(publisher, witness, late, later);
+    await disconnectAll(publisher, watcher, lateSubscriber, lastSubscriber);
   },
 
-  async will(broker, name) {
-    const witness = await broker.client(`${name}-witness`);
-    await witness.subscribe(`${name}/will`, 1);
-    const will = { topic: `${name}/will`, payload: Buffer.from("gone"), qos: 1, retain: true };
-    const mortal = await broker.client(`${name}-mortal`, { will });
-    await mortal.kill();
-    const came = await witness.receive();
-    assert.deepEqual([came.payload.toString(), came.qos, came.retain], ["gone", 1, false]);
-    const late = await broker.client(`${name}-late`);
-    await late.subscribe(`${name}/will`, 1);
-    assert.equal((await late.receive()).retain, true);
-    await late.publish(`${name}/will`, "", { retain: true });
-    await seeItGone(witness, late);
-    await end(witness, late);
+  async will(broker, prefix) {
+    const watcher = await broker.client(`${prefix}-watcher`);
+    await watcher.subscribe(`${prefix}/will`, 1);
+    const will = { topic: `${prefix}/will`, payload: Buffer.from("gone"), qos: 1, retain: true };
+    const willOwner = await broker.client(`${prefix}-will-owner`, { will });
+    await willOwner.kill();
+    const message = await watcher.receive();
+    assert.deepEqual([message.payload.toString(), message.qos, message.retain], ["gone", 1, false]);
+    const lateSubscriber = await broker.client(`${prefix}-late`);
+    await lateSubscriber.subscribe(`${prefix}/will`, 1);
+    assert.equal((await lateSubscriber.receive()).retain, true);
+    await lateSubscriber.publish(`${prefix}/will`, "", { retain: true });
+    await expectRetainedDeletion(watcher, lateSubscriber);
+    await disconnectAll(watcher, lateSubscriber);
   },
 
-  async "no-will-after-disconnect"(broker, name) {
-    const witness = await broker.client(`${name}-witness`);
-    await witness.subscribe(`${name}/#`, 1);
-    const will = { topic: `${name}/will`, payload: Buffer.from("gone"), qos: 1, retain: false };
-    await end(await broker.client(`${name}-mortal`, { will }));
-    // The broker answers this one when it is through with the one before.
-    const mortal = await broker.client(`${name}-mortal`);
-    await mortal.publish(`${name}/end`, "end");
-    assert.deepEqual(await witness.receiveUntil("end"), []);
-    await end(witness, mortal);
+  async "no-will-after-disconnect"(broker, prefix) {
+    const watcher = await broker.client(`${prefix}-watcher`);
+    await watcher.subscribe(`${prefix}/#`, 1);
+    const will = { topic: `${prefix}/will`, payload: Buffer.from("gone"), qos: 1, retain: false };
+    await disconnectAll(await broker.client(`${prefix}-will-owner`, { will }));
+    // The broker accepts this client ID again only after it has finished with the previous
+    // connection, so a will would arrive before `end`.
+    const willOwner = await broker.client(`${prefix}-will-owner`);
+    await willOwner.publish(`${prefix}/end`, "end");
+    assert.deepEqual(await watcher.receiveUntil("end"), []);
+    await disconnectAll(watcher, willOwner);
   },
 
-  async "session-resume"(broker, name) {
-    const publisher = await broker.client(`${name}-publisher`);
-    const arrive = () => broker.client(`${name}-lasting`, { clean: false, expiryS: 600 });
-    let lasting = await arrive();
-    assert.equal(lasting.sessionPresent, false);
+  async "session-resume"(broker, prefix) {
+    const publisher = await broker.client(`${prefix}-publisher`);
+    const connectPersistent = () =>
+      broker.client(`${prefix}-durable`, { clean: false, expiryS: 600 });
+    let subscriber = await connectPersistent();
+    assert.equal(subscriber.sessionPresent, false);
     for (const qos of [1, 2]) {
-      assert.equal(await lasting.subscribe(`${name}/${qos}`, qos), qos);
+      assert.equal(await subscriber.subscribe(`${prefix}/${qos}`, qos), qos);
     }
-    for (const leave of ["disconnect", "kill"]) {
-      await lasting[leave]();
-      const sent = [0, 1, 2].map((number) => `${leave} ${number}`);
+    for (const closeMethod of ["disconnect", "kill"]) {
+      await subscriber[closeMethod]();
+      const sent = [0, 1, 2].map((number) => `${closeMethod} ${number}`);
       for (const payload of sent) {
         for (const qos of [1, 2]) {
-          await publisher.publish(`${name}/${qos}`, payload, { qos });
+          await publisher.publish(`${prefix}/${qos}`, payload, { qos });
         }
       }
-      lasting = await arrive();
-      assert.equal(lasting.sessionPresent, true);
-      const came = [];
-      while (came.length < 2 * sent.length) {
-        came.push(await lasting.receive());
+      subscriber = await connectPersistent();
+      assert.equal(subscriber.sessionPresent, true);
+      const received = [];
+      while (received.length < 2 * sent.length) {
+        received.push(await subscriber.receive());
       }
       for (const qos of [1, 2]) {
-        const ofQos = came.filter((one) => one.topic === `${name}/${qos}`);
-        assert.deepEqual(ofQos.map((one) => one.payload.toString()), sent);
-        assert.ok(ofQos.every((one) => one.qos === qos));
+        const onTopic = received.filter((message) => message.topic === `${prefix}/${qos}`);
+        assert.deepEqual(onTopic.map((message) => message.payload.toString()), sent);
+        assert.ok(onTopic.every((message) => message.qos === qos));
       }
     }
-    await lasting.disconnect();
-    const anew = await broker.client(`${name}-lasting`);
-    assert.equal(anew.sessionPresent, false);
-    await publisher.publish(`${name}/1`, "to nobody");
-    await anew.subscribe(`${name}/end`, 1);
-    await publisher.publish(`${name}/end`, "end");
-    assert.deepEqual(await anew.receiveUntil("end"), []);
-    await end(publisher, anew);
+    await subscriber.disconnect();
+    const cleanClient = await broker.client(`${prefix}-durable`);
+    assert.equal(cleanClient.sessionPresent, false);
+    await publisher.publish(`${prefix}/1`, "not delivered");
+    await cleanClient.subscribe(`${prefix}/end`, 1);
+    await publisher.publish(`${prefix}/end`, "end");
+    assert.deepEqual(await cleanClient.receiveUntil("end"), []);
+    await disconnectAll(publisher, cleanClient);
   },
 
-  async "shared-subscription"(broker, name) {
-    const members = [await broker.client(`${name}-0`), await broker.client(`${name}-1`)];
+  async "shared-subscription"(broker, prefix) {
+    const members = [await broker.client(`${prefix}-0`), await broker.client(`${prefix}-1`)];
     for (const member of members) {
-      assert.equal(await member.subscribe(`$share/${name}/${name}/t`, 1), 1);
-      await member.subscribe(`${name}/end`, 1);
+      assert.equal(await member.subscribe(`$share/${prefix}/${prefix}/t`, 1), 1);
+      await member.subscribe(`${prefix}/end`, 1);
     }
-    const publisher = await broker.client(`${name}-publisher`);
+    const publisher = await broker.client(`${prefix}-publisher`);
     const sent = Array.from({ length: 20 }, (_, number) => String(number).padStart(2, "0"));
     for (const payload of sent) {
-      await publisher.publish(`${name}/t`, payload);
+      await publisher.publish(`${prefix}/t`, payload);
     }
-    await publisher.publish(`${name}/end`, "end");
-    const came = [await members[0].receiveUntil("end"), await members[1].receiveUntil("end")];
-    assert.deepEqual(came.flat().sort(), sent);
-    assert.ok(came.every((one) => one.length > 0), `one had nothing: ${came}`);
-    // The one that stays has all of it.
+    await publisher.publish(`${prefix}/end`, "end");
+    const received = [await members[0].receiveUntil("end"), await members[1].receiveUntil("end")];
+    assert.deepEqual(received.flat().sort(), sent);
+    assert.ok(
+      received.every((share) => share.length > 0),
+      `a member received nothing: ${received}`,
+    );
+    // Once the first member is gone, the second receives every message.
     await members[0].disconnect();
-    await end(await broker.client(`${name}-0`));
+    await disconnectAll(await broker.client(`${prefix}-0`));
     for (const payload of sent) {
-      await publisher.publish(`${name}/t`, payload);
+      await publisher.publish(`${prefix}/t`, payload);
     }
     for (const payload of sent) {
       assert.equal((await members[1].receive()).payload.toString(), payload);
     }
-    await end(members[1], publisher);
+    await disconnectAll(members[1], publisher);
   },
 
-  async "take-over"(broker, name) {
-    const first = await broker.client(name);
-    const second = await broker.client(name);
-    const code = await first.waitEnd();
+  async "take-over"(broker, prefix) {
+    const first = await broker.client(prefix);
+    const second = await broker.client(prefix);
+    const code = await first.waitClosed();
     assert.equal(code, broker.isV5 ? SESSION_TAKEN_OVER : null);
-    await second.subscribe(`${name}/a`, 1);
-    await second.publish(`${name}/a`, "here");
+    await second.subscribe(`${prefix}/a`, 1);
+    await second.publish(`${prefix}/a`, "here");
     assert.equal((await second.receive()).payload.toString(), "here");
-    await end(second);
+    await disconnectAll(second);
   },
 };
 
-module.exports = { end, scenarios, seeItGone };
+module.exports = { disconnectAll, scenarios, expectRetainedDeletion };

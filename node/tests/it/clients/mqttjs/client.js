@@ -1,4 +1,4 @@
-// One client of MQTT.js whose every step waits for the broker's answer.
+// A test client on top of MQTT.js: each operation waits for the broker's response.
 
 "use strict";
 
@@ -6,23 +6,24 @@ const fs = require("node:fs");
 const { once } = require("node:events");
 const mqtt = require("mqtt");
 
-// For what hangs, not for what is slow.
-const PATIENCE_MS = 60_000;
+// Generous, because it only needs to detect hangs.
+const TIMEOUT_MS = 60_000;
 
 const SCHEMES = { tcp: "mqtt", tls: "mqtts", ws: "ws", wss: "wss" };
 
-async function within(what, promise) {
+async function withTimeout(description, promise) {
   let timer;
-  const late = new Promise((_, reject) => {
-    timer = setTimeout(() => reject(new Error(`no ${what} within a minute`)), PATIENCE_MS);
+  const timeout = new Promise((_, reject) => {
+    timer = setTimeout(() => reject(new Error(`no ${description} within a minute`)), TIMEOUT_MS);
   });
   try {
-    return await Promise.race([promise, late]);
+    return await Promise.race([promise, timeout]);
   } finally {
     clearTimeout(timer);
   }
 }
 
+// Connection settings for the cluster under test, which has one port per node.
 class Broker {
   constructor(options) {
     const path = options.transport.startsWith("ws") ? "/mqtt" : "";
@@ -32,43 +33,44 @@ class Broker {
     this.isV5 = options.version === "5.0";
   }
 
-  // `asked`: clean, expiryS, will, properties.
-  async client(clientId, asked = {}) {
-    const properties = { ...asked.properties };
-    if (asked.expiryS !== undefined) {
-      properties.sessionExpiryInterval = asked.expiryS;
+  // Connects a client and waits for its CONNACK. `options` may set `clean`, `expiryS`, `will` and
+  // `properties`. The ID's length selects the node, so a client always reconnects to the same one.
+  async client(clientId, options = {}) {
+    const properties = { ...options.properties };
+    if (options.expiryS !== undefined) {
+      properties.sessionExpiryInterval = options.expiryS;
     }
     const client = mqtt.connect(this.urls[clientId.length % 2], {
       clientId,
-      clean: asked.clean ?? true,
+      clean: options.clean ?? true,
       protocolVersion: this.isV5 ? 5 : 4,
       properties: this.isV5 ? properties : undefined,
-      will: asked.will,
+      will: options.will,
       ca: this.ca,
       rejectUnauthorized: true,
       reconnectPeriod: 0,
-      connectTimeout: PATIENCE_MS,
+      connectTimeout: TIMEOUT_MS,
     });
-    const made = new Client(client);
-    [made.connack] = await within("CONNACK", once(client, "connect"));
-    made.sessionPresent = made.connack.sessionPresent;
-    return made;
+    const wrapper = new Client(client);
+    [wrapper.connack] = await withTimeout("CONNACK", once(client, "connect"));
+    wrapper.sessionPresent = wrapper.connack.sessionPresent;
+    return wrapper;
   }
 }
 
 class Client {
   constructor(client) {
     this.mqtt = client;
-    this.came = [];
-    this.waiting = [];
-    // The reason code with which the broker ends the connection.
-    this.endCode = null;
+    this.messages = [];
+    this.waiters = [];
+    // The reason code of the broker's DISCONNECT, if it sent one.
+    this.disconnectCode = null;
     client.on("message", (topic, payload, packet) => {
-      this.came.push({ ...packet, topic, payload });
-      this.waiting.shift()?.();
+      this.messages.push({ ...packet, topic, payload });
+      this.waiters.shift()?.();
     });
     client.on("disconnect", (packet) => {
-      this.endCode = packet.reasonCode;
+      this.disconnectCode = packet.reasonCode;
     });
     client.on("packetreceive", (packet) => {
       if (packet.cmd === "puback" || packet.cmd === "pubrec") {
@@ -78,9 +80,9 @@ class Client {
     this.closed = once(client, "close");
   }
 
-  // Returns the reason code: in both versions the granted QoS, or an error.
+  // Returns the SUBACK reason code: the granted QoS, or an error code.
   async subscribe(topic, qos = 0, options = {}) {
-    const granted = await within(
+    const granted = await withTimeout(
       "SUBACK",
       this.mqtt.subscribeAsync(topic, { qos, ...options }),
     );
@@ -88,7 +90,7 @@ class Client {
   }
 
   async unsubscribe(topic) {
-    const packet = await within("UNSUBACK", this.mqtt.unsubscribeAsync(topic));
+    const packet = await withTimeout("UNSUBACK", this.mqtt.unsubscribeAsync(topic));
     return packet.granted;
   }
 
@@ -96,49 +98,49 @@ class Client {
   async publish(topic, payload, options = {}) {
     this.publishCode = null;
     const published = this.mqtt.publishAsync(topic, payload, { qos: 1, ...options });
-    await within("acknowledgement", published);
+    await withTimeout("acknowledgement", published);
     return this.publishCode;
   }
 
-  // One after the other, without waiting for an acknowledgement between them.
+  // Publishes all payloads back to back, then waits for all acknowledgements.
   async publishAll(topic, payloads, qos) {
     const published = payloads.map((payload) => this.mqtt.publishAsync(topic, payload, { qos }));
-    await within("acknowledgements", Promise.all(published));
+    await withTimeout("acknowledgements", Promise.all(published));
   }
 
   async receive() {
-    if (this.came.length === 0) {
-      await within("message", new Promise((resolve) => this.waiting.push(resolve)));
+    if (this.messages.length === 0) {
+      await withTimeout("message", new Promise((resolve) => this.waiters.push(resolve)));
     }
-    return this.came.shift();
+    return this.messages.shift();
   }
 
-  // The payloads that come before this one, which comes at last.
+  // Receives until a message with `payload` arrives, and returns the payloads before it.
   async receiveUntil(payload) {
-    const before = [];
+    const preceding = [];
     for (;;) {
       const message = await this.receive();
       if (message.payload.toString() === payload) {
-        return before;
+        return preceding;
       }
-      before.push(message.payload.toString());
+      preceding.push(message.payload.toString());
     }
   }
 
-  // Somebody else brings it about.
-  async waitEnd() {
-    await within("end", this.closed);
-    return this.endCode;
+  // Waits for the broker to close the connection, and returns its reason code, if any.
+  async waitClosed() {
+    await withTimeout("disconnect", this.closed);
+    return this.disconnectCode;
   }
 
   async disconnect() {
-    await within("end", this.mqtt.endAsync());
+    await withTimeout("disconnect", this.mqtt.endAsync());
   }
 
-  // Ends the connection without a word: no DISCONNECT, no close of the WebSocket.
+  // Destroys the connection without a DISCONNECT or a WebSocket close.
   async kill() {
     this.mqtt.stream.destroy();
-    await within("end", this.closed);
+    await withTimeout("disconnect", this.closed);
   }
 }
 

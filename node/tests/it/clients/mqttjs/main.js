@@ -1,5 +1,7 @@
-// Runs scenarios over one transport in one version, and prints `ok NAME` for each
-// that went well. The test that calls it says which; see matrix.rs.
+// Runs MQTT.js interoperability scenarios over one transport and protocol version.
+//
+// Prints `ok NAME` for each scenario that passes. The Rust test in ../paho_mqttjs.rs passes the
+// scenario names, which are listed in ../matrix.rs.
 
 "use strict";
 
@@ -22,7 +24,7 @@ async function main() {
   let hasFailed = false;
   for (const scenario of positionals) {
     try {
-      // Others run against the same broker.
+      // Other tests share the cluster, so topics and client IDs get a random prefix.
       await scenarios[scenario](broker, `${scenario}-${randomBytes(6).toString("hex")}`);
       console.log("ok", scenario);
     } catch (error) {
@@ -31,7 +33,7 @@ async function main() {
       console.log(error.stack);
     }
   }
-  // A scenario that failed leaves its connections open.
+  // Exit explicitly: a failed scenario leaves its connections open.
   process.exit(hasFailed ? 1 : 0);
 }
 

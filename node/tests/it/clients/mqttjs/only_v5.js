@@ -1,196 +1,200 @@
-// What only MQTT 5.0 has.
+// Scenarios for MQTT 5.0 features, run with MQTT.js.
+//
+// Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
+// that a message is not delivered, they publish an `end` marker and check what precedes it.
 
 "use strict";
 
 const assert = require("node:assert/strict");
 const { setTimeout: sleep } = require("node:timers/promises");
-const { end, seeItGone } = require("./both_versions.js");
+const { disconnectAll, expectRetainedDeletion } = require("./both_versions.js");
 
 const NO_MATCHING_SUBSCRIBERS = 0x10;
 const NO_SUBSCRIPTION_EXISTED = 0x11;
 
 const scenarios = {
-  async "message-properties"(broker, name) {
-    const answering = await broker.client(`${name}-answering`);
-    await answering.subscribe(`${name}/question`, 1);
-    const asking = await broker.client(`${name}-asking`);
-    await asking.subscribe(`${name}/answer`, 1);
+  async "message-properties"(broker, prefix) {
+    const responder = await broker.client(`${prefix}-responder`);
+    await responder.subscribe(`${prefix}/request`, 1);
+    const caller = await broker.client(`${prefix}-caller`);
+    await caller.subscribe(`${prefix}/response`, 1);
     const userProperties = { a: ["1", "2"], b: "", ключ: "значение" };
     const correlationData = Buffer.from(Array.from({ length: 256 }, (_, byte) => byte));
-    await asking.publish(`${name}/question`, "wie spät?", {
+    await caller.publish(`${prefix}/request`, "wie spät?", {
       properties: {
         userProperties,
         correlationData,
-        responseTopic: `${name}/answer`,
+        responseTopic: `${prefix}/response`,
         contentType: "text/plain",
         payloadFormatIndicator: true,
       },
     });
-    const question = (await answering.receive()).properties;
-    assert.deepEqual({ ...question.userProperties }, userProperties);
-    assert.equal(question.contentType, "text/plain");
-    assert.equal(question.payloadFormatIndicator, true);
-    await answering.publish(question.responseTopic, "12", {
-      properties: { correlationData: question.correlationData },
+    const request = (await responder.receive()).properties;
+    assert.deepEqual({ ...request.userProperties }, userProperties);
+    assert.equal(request.contentType, "text/plain");
+    assert.equal(request.payloadFormatIndicator, true);
+    await responder.publish(request.responseTopic, "12", {
+      properties: { correlationData: request.correlationData },
     });
-    const answer = await asking.receive();
-    assert.deepEqual([answer.topic, answer.payload.toString()], [`${name}/answer`, "12"]);
-    assert.ok(answer.properties.correlationData.equals(correlationData));
-    assert.equal(answer.properties.userProperties, undefined);
-    await end(answering, asking);
+    const response = await caller.receive();
+    assert.deepEqual([response.topic, response.payload.toString()], [`${prefix}/response`, "12"]);
+    assert.ok(response.properties.correlationData.equals(correlationData));
+    assert.equal(response.properties.userProperties, undefined);
+    await disconnectAll(responder, caller);
   },
 
-  async "message-expiry"(broker, name) {
-    const expiring = (messageExpiryInterval, retain = false) => ({
+  async "message-expiry"(broker, prefix) {
+    const withExpiry = (messageExpiryInterval, retain = false) => ({
       retain,
       properties: { messageExpiryInterval },
     });
-    const lasting = { clean: false, expiryS: 600 };
-    const publisher = await broker.client(`${name}-publisher`);
-    const will = { topic: `${name}-left`, payload: Buffer.from("gone"), qos: 1, retain: false };
+    const persistent = { clean: false, expiryS: 600 };
+    const publisher = await broker.client(`${prefix}-publisher`);
+    const will = { topic: `${prefix}-left`, payload: Buffer.from("gone"), qos: 1, retain: false };
     await publisher.subscribe(will.topic, 1);
-    const away = await broker.client(`${name}-away`, { ...lasting, will });
-    await away.subscribe(`${name}/#`, 1);
-    await away.kill();
-    // What is sent before the broker knows that it left is sent again, however old it is.
+    const subscriber = await broker.client(`${prefix}-away`, { ...persistent, will });
+    await subscriber.subscribe(`${prefix}/#`, 1);
+    await subscriber.kill();
+    // Wait for the will. A message sent before the broker notices the disconnect is in flight,
+    // and would be retransmitted even after it has expired.
     await publisher.receive();
-    await publisher.publish(`${name}/a`, "brief", expiring(1));
-    await publisher.publish(`${name}/a`, "long", expiring(500));
-    await publisher.publish(`${name}/r`, "brief", expiring(1, true));
+    await publisher.publish(`${prefix}/a`, "brief", withExpiry(1));
+    await publisher.publish(`${prefix}/a`, "long", withExpiry(500));
+    await publisher.publish(`${prefix}/r`, "brief", withExpiry(1, true));
     await sleep(2_500);
-    const back = await broker.client(`${name}-away`, lasting);
-    const message = await back.receive();
+    const resumed = await broker.client(`${prefix}-away`, persistent);
+    const message = await resumed.receive();
     assert.equal(message.payload.toString(), "long");
-    const left = message.properties.messageExpiryInterval;
-    assert.ok(left > 0 && left <= 498, `${left}`);
-    const late = await broker.client(`${name}-late`);
-    await late.subscribe(`${name}/#`, 1);
-    await publisher.publish(`${name}/a`, "end");
-    for (const client of [back, late]) {
+    const remainingS = message.properties.messageExpiryInterval;
+    assert.ok(remainingS > 0 && remainingS <= 498, `${remainingS}`);
+    const lateSubscriber = await broker.client(`${prefix}-late`);
+    await lateSubscriber.subscribe(`${prefix}/#`, 1);
+    await publisher.publish(`${prefix}/a`, "end");
+    for (const client of [resumed, lateSubscriber]) {
       assert.deepEqual(await client.receiveUntil("end"), []);
     }
-    await end(publisher, back, late);
+    await disconnectAll(publisher, resumed, lateSubscriber);
   },
 
-  async "subscription-identifiers"(broker, name) {
-    const client = await broker.client(name);
-    const identified = (subscriptionIdentifier) => ({ properties: { subscriptionIdentifier } });
-    await client.subscribe(`${name}/#`, 0, identified(7));
-    await client.subscribe(`${name}/a`, 1, identified(268_435_455));
-    await client.publish(`${name}/a`, "x");
-    const both = await client.receive();
-    const identifiers = new Set(both.properties.subscriptionIdentifier);
+  async "subscription-identifiers"(broker, prefix) {
+    const client = await broker.client(prefix);
+    const withIdentifier = (subscriptionIdentifier) => ({ properties: { subscriptionIdentifier } });
+    await client.subscribe(`${prefix}/#`, 0, withIdentifier(7));
+    await client.subscribe(`${prefix}/a`, 1, withIdentifier(268_435_455));
+    await client.publish(`${prefix}/a`, "x");
+    const message = await client.receive();
+    const identifiers = new Set(message.properties.subscriptionIdentifier);
     assert.deepEqual(identifiers, new Set([7, 268_435_455]));
-    assert.equal(both.qos, 1);
-    await client.publish(`${name}/b`, "x");
+    assert.equal(message.qos, 1);
+    await client.publish(`${prefix}/b`, "x");
     assert.equal((await client.receive()).properties.subscriptionIdentifier, 7);
-    await end(client);
+    await disconnectAll(client);
   },
 
-  async "no-local"(broker, name) {
-    const client = await broker.client(name);
-    const other = await broker.client(`${name}-other`);
-    assert.equal(await client.subscribe(`${name}/a`, 1, { nl: true }), 1);
-    await client.publish(`${name}/a`, "own");
-    await other.publish(`${name}/a`, "other's");
+  async "no-local"(broker, prefix) {
+    const client = await broker.client(prefix);
+    const other = await broker.client(`${prefix}-other`);
+    assert.equal(await client.subscribe(`${prefix}/a`, 1, { nl: true }), 1);
+    await client.publish(`${prefix}/a`, "own");
+    await other.publish(`${prefix}/a`, "other's");
     assert.equal((await client.receive()).payload.toString(), "other's");
-    await end(client, other);
+    await disconnectAll(client, other);
   },
 
-  async "retain-handling"(broker, name) {
+  async "retain-handling"(broker, prefix) {
     const always = 0;
     const ifNew = 1;
     const never = 2;
-    const client = await broker.client(name);
-    await client.publish(`${name}/a`, "kept", { retain: true });
+    const client = await broker.client(prefix);
+    await client.publish(`${prefix}/a`, "kept", { retain: true });
     const subscribe = async (rh) => {
-      assert.equal(await client.subscribe(`${name}/+`, 1, { rh }), 1);
-      await client.publish(`${name}/b`, "end");
+      assert.equal(await client.subscribe(`${prefix}/+`, 1, { rh }), 1);
+      await client.publish(`${prefix}/b`, "end");
       return client.receiveUntil("end");
     };
     assert.deepEqual(await subscribe(never), []);
     assert.deepEqual(await subscribe(ifNew), []);
     assert.deepEqual(await subscribe(always), ["kept"]);
     assert.deepEqual(await subscribe(always), ["kept"]);
-    assert.deepEqual(await client.unsubscribe(`${name}/+`), [0]);
+    assert.deepEqual(await client.unsubscribe(`${prefix}/+`), [0]);
     assert.deepEqual(await subscribe(ifNew), ["kept"]);
-    await client.publish(`${name}/a`, "", { retain: true });
-    await seeItGone(client);
-    await end(client);
+    await client.publish(`${prefix}/a`, "", { retain: true });
+    await expectRetainedDeletion(client);
+    await disconnectAll(client);
   },
 
-  async "retain-as-published"(broker, name) {
-    const client = await broker.client(name);
-    await client.subscribe(`${name}/a`, 1, { rap: true });
-    await client.publish(`${name}/a`, "kept", { retain: true });
-    await client.publish(`${name}/a`, "passing");
+  async "retain-as-published"(broker, prefix) {
+    const client = await broker.client(prefix);
+    await client.subscribe(`${prefix}/a`, 1, { rap: true });
+    await client.publish(`${prefix}/a`, "kept", { retain: true });
+    await client.publish(`${prefix}/a`, "not retained");
     const flags = [(await client.receive()).retain, (await client.receive()).retain];
     assert.deepEqual(flags, [true, false]);
-    await client.publish(`${name}/a`, "", { retain: true });
-    await seeItGone(client);
-    await end(client);
+    await client.publish(`${prefix}/a`, "", { retain: true });
+    await expectRetainedDeletion(client);
+    await disconnectAll(client);
   },
 
-  async "topic-alias-to-broker"(broker, name) {
-    const subscriber = await broker.client(`${name}-subscriber`);
-    await subscriber.subscribe(`${name}/#`, 1);
-    const publisher = await broker.client(`${name}-publisher`);
+  async "topic-alias-to-broker"(broker, prefix) {
+    const subscriber = await broker.client(`${prefix}-subscriber`);
+    await subscriber.subscribe(`${prefix}/#`, 1);
+    const publisher = await broker.client(`${prefix}-publisher`);
     assert.ok(publisher.connack.properties.topicAliasMaximum >= 2);
     const steps = [["a", 1], ["", 1], ["b", 2], ["", 2], ["c", 1], ["", 1]];
     for (const [level, topicAlias] of steps) {
-      const topic = level === "" ? "" : `${name}/${level}`;
+      const topic = level === "" ? "" : `${prefix}/${level}`;
       await publisher.publish(topic, "x", { properties: { topicAlias } });
     }
     for (const level of "aabbcc") {
-      assert.equal((await subscriber.receive()).topic, `${name}/${level}`);
+      assert.equal((await subscriber.receive()).topic, `${prefix}/${level}`);
     }
-    await end(subscriber, publisher);
+    await disconnectAll(subscriber, publisher);
   },
 
-  async "topic-alias-to-client"(broker, name) {
+  async "topic-alias-to-client"(broker, prefix) {
     const properties = { topicAliasMaximum: 2 };
-    const subscriber = await broker.client(`${name}-subscriber`, { properties });
-    await subscriber.subscribe(`${name}/#`, 1);
-    const publisher = await broker.client(`${name}-publisher`);
+    const subscriber = await broker.client(`${prefix}-subscriber`, { properties });
+    await subscriber.subscribe(`${prefix}/#`, 1);
+    const publisher = await broker.client(`${prefix}-publisher`);
     for (const level of "abcabc") {
-      await publisher.publish(`${name}/${level}`, "x");
+      await publisher.publish(`${prefix}/${level}`, "x");
     }
     const aliases = new Set();
     for (const level of "abcabc") {
       const message = await subscriber.receive();
-      assert.equal(message.topic, `${name}/${level}`);
+      assert.equal(message.topic, `${prefix}/${level}`);
       aliases.add(message.properties?.topicAlias);
     }
     aliases.delete(undefined);
     assert.deepEqual([...aliases].sort(), [1, 2]);
-    await end(subscriber, publisher);
+    await disconnectAll(subscriber, publisher);
   },
 
-  async "reason-codes"(broker, name) {
-    const client = await broker.client(name);
+  async "reason-codes"(broker, prefix) {
+    const client = await broker.client(prefix);
     for (const qos of [1, 2]) {
-      const code = await client.publish(`${name}/a`, "x", { qos });
+      const code = await client.publish(`${prefix}/a`, "x", { qos });
       assert.equal(code, NO_MATCHING_SUBSCRIBERS);
     }
-    assert.deepEqual(await client.unsubscribe(`${name}/a`), [NO_SUBSCRIPTION_EXISTED]);
-    assert.equal(await client.subscribe(`${name}/a`, 2), 2);
+    assert.deepEqual(await client.unsubscribe(`${prefix}/a`), [NO_SUBSCRIPTION_EXISTED]);
+    assert.equal(await client.subscribe(`${prefix}/a`, 2), 2);
     for (const qos of [1, 2]) {
-      assert.equal(await client.publish(`${name}/a`, "x", { qos }), 0);
+      assert.equal(await client.publish(`${prefix}/a`, "x", { qos }), 0);
       assert.equal((await client.receive()).qos, qos);
     }
-    assert.deepEqual(await client.unsubscribe(`${name}/a`), [0]);
-    await end(client);
+    assert.deepEqual(await client.unsubscribe(`${prefix}/a`), [0]);
+    await disconnectAll(client);
   },
 
-  async "will-properties"(broker, name) {
-    const witness = await broker.client(`${name}-witness`);
-    await witness.subscribe(`${name}/#`, 1);
-    const mortal = (number, willDelayInterval) =>
-      broker.client(`${name}-mortal-${number}`, {
+  async "will-properties"(broker, prefix) {
+    const watcher = await broker.client(`${prefix}-watcher`);
+    await watcher.subscribe(`${prefix}/#`, 1);
+    const connectWithWill = (number, willDelayInterval) =>
+      broker.client(`${prefix}-will-owner-${number}`, {
         clean: false,
         expiryS: 600,
         will: {
-          topic: `${name}/will-${number}`,
+          topic: `${prefix}/will-${number}`,
           payload: Buffer.from("gone"),
           qos: 1,
           retain: false,
@@ -201,28 +205,28 @@ const scenarios = {
           },
         },
       });
-    // Whose delay is not over has not died, and comes back to its session.
-    let lucky = await mortal(1, 600);
-    await lucky.kill();
-    lucky = await mortal(1, 600);
-    assert.equal(lucky.sessionPresent, true);
-    const unlucky = await mortal(2, 3);
-    const killed = Date.now();
-    await unlucky.kill();
-    const message = await witness.receive();
-    assert.deepEqual([message.topic, message.payload.toString()], [`${name}/will-2`, "gone"]);
+    // A client that resumes its session within the will delay cancels the will.
+    let resumed = await connectWithWill(1, 600);
+    await resumed.kill();
+    resumed = await connectWithWill(1, 600);
+    assert.equal(resumed.sessionPresent, true);
+    const crashed = await connectWithWill(2, 3);
+    const killedAt = Date.now();
+    await crashed.kill();
+    const message = await watcher.receive();
+    assert.deepEqual([message.topic, message.payload.toString()], [`${prefix}/will-2`, "gone"]);
     assert.deepEqual({ ...message.properties.userProperties }, { why: "killed" });
     assert.equal(message.properties.contentType, "text/plain");
-    const waitedMs = Date.now() - killed;
+    const waitedMs = Date.now() - killedAt;
     assert.ok(waitedMs > 2_000, `${waitedMs} ms`);
-    await end(witness, lucky);
+    await disconnectAll(watcher, resumed);
   },
 
   async "assigned-client-id"(broker) {
     const clients = [await broker.client(""), await broker.client("")];
-    const ids = clients.map((one) => one.connack.properties.assignedClientIdentifier);
+    const ids = clients.map((client) => client.connack.properties.assignedClientIdentifier);
     assert.ok(ids[0] && ids[1] && ids[0] !== ids[1], `${ids}`);
-    await end(...clients);
+    await disconnectAll(...clients);
   },
 };
 

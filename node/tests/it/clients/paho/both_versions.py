@@ -1,4 +1,8 @@
-"""What MQTT 3.1.1 and 5.0 have in common."""
+"""Scenarios common to MQTT 3.1.1 and 5.0, run with paho-mqtt.
+
+Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
+that a message is not delivered, they publish an `end` marker and check what precedes it.
+"""
 
 from check import equal
 
@@ -6,173 +10,174 @@ PAYLOADS = [b"", b"x", bytes(range(256)), b"0123456789" * 90_000]
 SESSION_TAKEN_OVER = 0x8E
 
 
-def round_trip(broker, name, qos):
-    subscriber = broker.client(f"{name}-subscriber")
-    publisher = broker.client(f"{name}-publisher")
-    equal(subscriber.subscribe(f"{name}/+", qos), qos)
-    lower = broker.client(f"{name}-lower")
-    equal(lower.subscribe(f"{name}/+", 0), 0)
+def round_trip(broker, prefix, qos):
+    subscriber = broker.client(f"{prefix}-subscriber")
+    publisher = broker.client(f"{prefix}-publisher")
+    equal(subscriber.subscribe(f"{prefix}/+", qos), qos)
+    qos0_subscriber = broker.client(f"{prefix}-lower")
+    equal(qos0_subscriber.subscribe(f"{prefix}/+", 0), 0)
     for payload in PAYLOADS:
-        publisher.publish(f"{name}/a", payload, qos)
-    for receiver, granted in [(subscriber, qos), (lower, 0)]:
+        publisher.publish(f"{prefix}/a", payload, qos)
+    for receiver, granted_qos in [(subscriber, qos), (qos0_subscriber, 0)]:
         for payload in PAYLOADS:
             message = receiver.receive()
-            equal((message.topic, message.qos), (f"{name}/a", granted))
+            equal((message.topic, message.qos), (f"{prefix}/a", granted_qos))
             equal((message.retain, message.dup), (False, False))
             assert message.payload == payload, f"{len(message.payload)} bytes"
-    for client in [subscriber, lower, publisher]:
+    for client in [subscriber, qos0_subscriber, publisher]:
         client.disconnect()
 
 
-def qos_0(broker, name):
-    round_trip(broker, name, 0)
+def qos_0(broker, prefix):
+    round_trip(broker, prefix, 0)
 
 
-def qos_1(broker, name):
-    round_trip(broker, name, 1)
+def qos_1(broker, prefix):
+    round_trip(broker, prefix, 1)
 
 
-def qos_2(broker, name):
-    round_trip(broker, name, 2)
+def qos_2(broker, prefix):
+    round_trip(broker, prefix, 2)
 
 
-def burst(broker, name):
-    subscriber = broker.client(f"{name}-subscriber")
-    publisher = broker.client(f"{name}-publisher")
+def burst(broker, prefix):
+    subscriber = broker.client(f"{prefix}-subscriber")
+    publisher = broker.client(f"{prefix}-publisher")
     sent = [b"%03d" % number for number in range(300)]
     for qos in [0, 1, 2]:
-        topic = f"{name}/{qos}"
+        topic = f"{prefix}/{qos}"
         subscriber.subscribe(topic, qos)
         publisher.publish_all(topic, sent, qos)
-        came = [subscriber.receive() for _ in sent]
-        equal([one.payload for one in came], sent)
-        assert all((one.topic, one.qos) == (topic, qos) for one in came)
+        received = [subscriber.receive() for _ in sent]
+        equal([message.payload for message in received], sent)
+        assert all((message.topic, message.qos) == (topic, qos) for message in received)
     publisher.publish(topic, b"end", 2)
     equal(subscriber.receive_until(b"end"), [])
     for client in [subscriber, publisher]:
         client.disconnect()
 
 
-def retained(broker, name):
-    publisher = broker.client(f"{name}-publisher")
-    witness = broker.client(f"{name}-witness")
-    witness.subscribe(f"{name}/#", 1)
+def retained(broker, prefix):
+    publisher = broker.client(f"{prefix}-publisher")
+    watcher = broker.client(f"{prefix}-watcher")
+    watcher.subscribe(f"{prefix}/#", 1)
     for payload in [b"old", b"kept"]:
-        publisher.publish(f"{name}/a", payload, 1, retain=True)
-        seen = witness.receive()
-        equal((seen.payload, seen.retain), (payload, False))
-    late = broker.client(f"{name}-late")
-    late.subscribe(f"{name}/+", 1)
-    kept = late.receive()
-    equal((kept.topic, kept.payload), (f"{name}/a", b"kept"))
-    equal((kept.qos, kept.retain), (1, True))
-    publisher.publish(f"{name}/a", b"", 1, retain=True)
-    equal((late.receive().payload, witness.receive().payload), (b"", b""))
-    later = broker.client(f"{name}-later")
-    later.subscribe(f"{name}/+", 1)
-    publisher.publish(f"{name}/a", b"end")
-    equal(later.receive_until(b"end"), [])
-    for client in [publisher, witness, late, later]:
+        publisher.publish(f"{prefix}/a", payload, 1, retain=True)
+        live_message = watcher.receive()
+        equal((live_message.payload, live_message.retain), (payload, False))
+    late_subscriber = broker.client(f"{prefix}-late")
+    late_subscriber.subscribe(f"{prefix}/+", 1)
+    retained_message = late_subscriber.receive()
+    equal((retained_message.topic, retained_message.payload), (f"{prefix}/a", b"kept"))
+    equal((retained_message.qos, retained_message.retain), (1, True))
+    publisher.publish(f"{prefix}/a", b"", 1, retain=True)
+    equal((late_subscriber.receive().payload, watcher.receive().payload), (b"", b""))
+    last_subscriber = broker.client(f"{prefix}-later")
+    last_subscriber.subscribe(f"{prefix}/+", 1)
+    publisher.publish(f"{prefix}/a", b"end")
+    equal(last_subscriber.receive_until(b"end"), [])
+    for client in [publisher, watcher, late_subscriber, last_subscriber]:
         client.disconnect()
 
 
-def will(broker, name):
-    witness = broker.client(f"{name}-witness")
-    witness.subscribe(f"{name}/will", 1)
-    mortal = broker.client(
-        f"{name}-mortal",
-        will={"topic": f"{name}/will", "payload": b"gone", "qos": 1, "retain": True},
+def will(broker, prefix):
+    watcher = broker.client(f"{prefix}-watcher")
+    watcher.subscribe(f"{prefix}/will", 1)
+    will_owner = broker.client(
+        f"{prefix}-will-owner",
+        will={"topic": f"{prefix}/will", "payload": b"gone", "qos": 1, "retain": True},
     )
-    mortal.kill()
-    came = witness.receive()
-    equal((came.payload, came.qos, came.retain), (b"gone", 1, False))
-    late = broker.client(f"{name}-late")
-    late.subscribe(f"{name}/will", 1)
-    equal(late.receive().retain, True)
-    late.publish(f"{name}/will", b"", 1, retain=True)
-    for client in [witness, late]:
+    will_owner.kill()
+    message = watcher.receive()
+    equal((message.payload, message.qos, message.retain), (b"gone", 1, False))
+    late_subscriber = broker.client(f"{prefix}-late")
+    late_subscriber.subscribe(f"{prefix}/will", 1)
+    equal(late_subscriber.receive().retain, True)
+    late_subscriber.publish(f"{prefix}/will", b"", 1, retain=True)
+    for client in [watcher, late_subscriber]:
         client.disconnect()
 
 
-def no_will_after_disconnect(broker, name):
-    witness = broker.client(f"{name}-witness")
-    witness.subscribe(f"{name}/#", 1)
-    mortal = broker.client(
-        f"{name}-mortal", will={"topic": f"{name}/will", "payload": b"gone", "qos": 1}
+def no_will_after_disconnect(broker, prefix):
+    watcher = broker.client(f"{prefix}-watcher")
+    watcher.subscribe(f"{prefix}/#", 1)
+    will_owner = broker.client(
+        f"{prefix}-will-owner", will={"topic": f"{prefix}/will", "payload": b"gone", "qos": 1}
     )
-    mortal.disconnect()
-    # The broker answers this one when it is through with the one before.
-    mortal = broker.client(f"{name}-mortal")
-    mortal.publish(f"{name}/end", b"end")
-    equal(witness.receive_until(b"end"), [])
-    for client in [witness, mortal]:
+    will_owner.disconnect()
+    # The broker accepts this client ID again only after it has finished with the previous
+    # connection, so a will would arrive before `end`.
+    will_owner = broker.client(f"{prefix}-will-owner")
+    will_owner.publish(f"{prefix}/end", b"end")
+    equal(watcher.receive_until(b"end"), [])
+    for client in [watcher, will_owner]:
         client.disconnect()
 
 
-def session_resume(broker, name):
-    publisher = broker.client(f"{name}-publisher")
+def session_resume(broker, prefix):
+    publisher = broker.client(f"{prefix}-publisher")
 
-    def arrive():
-        return broker.client(f"{name}-lasting", clean=False, expiry_s=600)
+    def connect_persistent():
+        return broker.client(f"{prefix}-durable", clean=False, expiry_s=600)
 
-    lasting = arrive()
-    equal(lasting.session_present, False)
+    subscriber = connect_persistent()
+    equal(subscriber.session_present, False)
     for qos in [1, 2]:
-        equal(lasting.subscribe(f"{name}/{qos}", qos), qos)
-    for leave in ["disconnect", "kill"]:
-        getattr(lasting, leave)()
-        sent = [f"{leave} {number}".encode() for number in range(3)]
+        equal(subscriber.subscribe(f"{prefix}/{qos}", qos), qos)
+    for close_method in ["disconnect", "kill"]:
+        getattr(subscriber, close_method)()
+        sent = [f"{close_method} {number}".encode() for number in range(3)]
         for payload in sent:
             for qos in [1, 2]:
-                publisher.publish(f"{name}/{qos}", payload, qos)
-        lasting = arrive()
-        equal(lasting.session_present, True)
-        came = [lasting.receive() for _ in range(2 * len(sent))]
+                publisher.publish(f"{prefix}/{qos}", payload, qos)
+        subscriber = connect_persistent()
+        equal(subscriber.session_present, True)
+        received = [subscriber.receive() for _ in range(2 * len(sent))]
         for qos in [1, 2]:
-            of_qos = [one.payload for one in came if one.topic == f"{name}/{qos}"]
-            equal(of_qos, sent)
-            assert all(one.qos == qos for one in came if one.topic == f"{name}/{qos}")
-    lasting.disconnect()
-    anew = broker.client(f"{name}-lasting", clean=True)
-    equal(anew.session_present, False)
-    publisher.publish(f"{name}/1", b"to nobody")
-    anew.subscribe(f"{name}/end", 1)
-    publisher.publish(f"{name}/end", b"end")
-    equal(anew.receive_until(b"end"), [])
-    for client in [publisher, anew]:
+            on_topic = [message for message in received if message.topic == f"{prefix}/{qos}"]
+            equal([message.payload for message in on_topic], sent)
+            assert all(message.qos == qos for message in on_topic)
+    subscriber.disconnect()
+    clean_client = broker.client(f"{prefix}-durable", clean=True)
+    equal(clean_client.session_present, False)
+    publisher.publish(f"{prefix}/1", b"not delivered")
+    clean_client.subscribe(f"{prefix}/end", 1)
+    publisher.publish(f"{prefix}/end", b"end")
+    equal(clean_client.receive_until(b"end"), [])
+    for client in [publisher, clean_client]:
         client.disconnect()
 
 
-def shared_subscription(broker, name):
-    members = [broker.client(f"{name}-{number}") for number in range(2)]
+def shared_subscription(broker, prefix):
+    members = [broker.client(f"{prefix}-{number}") for number in range(2)]
     for member in members:
-        equal(member.subscribe(f"$share/{name}/{name}/t", 1), 1)
-        member.subscribe(f"{name}/end", 1)
-    publisher = broker.client(f"{name}-publisher")
+        equal(member.subscribe(f"$share/{prefix}/{prefix}/t", 1), 1)
+        member.subscribe(f"{prefix}/end", 1)
+    publisher = broker.client(f"{prefix}-publisher")
     sent = [b"%02d" % number for number in range(20)]
     for payload in sent:
-        publisher.publish(f"{name}/t", payload)
-    publisher.publish(f"{name}/end", b"end")
-    came = [[one.payload for one in member.receive_until(b"end")] for member in members]
-    equal(sorted(came[0] + came[1]), sent)
-    assert all(came), f"one had nothing: {came}"
-    # The one that stays has all of it.
+        publisher.publish(f"{prefix}/t", payload)
+    publisher.publish(f"{prefix}/end", b"end")
+    received = [[message.payload for message in member.receive_until(b"end")] for member in members]
+    equal(sorted(received[0] + received[1]), sent)
+    assert all(received), f"a member received nothing: {received}"
+    # Once the first member is gone, the second receives every message.
     members[0].disconnect()
-    broker.client(f"{name}-0").disconnect()
+    broker.client(f"{prefix}-0").disconnect()
     for payload in sent:
-        publisher.publish(f"{name}/t", payload)
+        publisher.publish(f"{prefix}/t", payload)
     equal([members[1].receive().payload for _ in sent], sent)
     for client in [members[1], publisher]:
         client.disconnect()
 
 
-def take_over(broker, name):
-    first = broker.client(name)
-    second = broker.client(name)
-    code = first.wait_end()
+def take_over(broker, prefix):
+    first = broker.client(prefix)
+    second = broker.client(prefix)
+    code = first.wait_closed()
     if broker.is_v5:
         equal(code, SESSION_TAKEN_OVER)
-    second.subscribe(f"{name}/a", 1)
-    second.publish(f"{name}/a", b"here")
+    second.subscribe(f"{prefix}/a", 1)
+    second.publish(f"{prefix}/a", b"here")
     equal(second.receive().payload, b"here")
     second.disconnect()

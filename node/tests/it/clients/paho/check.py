@@ -1,5 +1,5 @@
-"""Assertions that say what they saw."""
+"""Assertion helper for the paho-mqtt scenarios that reports both values on failure."""
 
 
-def equal(seen, expected):
-    assert seen == expected, f"{seen!r}, not {expected!r}"
+def equal(actual, expected):
+    assert actual == expected, f"expected {expected!r}, got {actual!r}"

@@ -1,4 +1,4 @@
-"""One client of paho-mqtt whose every step waits for the broker's answer."""
+"""A blocking test client on top of paho-mqtt: each operation waits for the broker's response."""
 
 import queue
 import socket
@@ -10,21 +10,23 @@ from paho.mqtt.enums import CallbackAPIVersion
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-# For what hangs, not for what is slow.
-PATIENCE_S = 60
+# Generous, because it only needs to detect hangs.
+TIMEOUT_S = 60
 
 
 def properties(packet, **values):
-    """`values` with the names that paho gives them. A list is a property that is
-    there several times."""
-    made = Properties(getattr(PacketTypes, packet))
+    """Builds the MQTT 5.0 properties of `packet`. Keys are paho's property names; a list
+    value repeats the property."""
+    result = Properties(getattr(PacketTypes, packet))
     for name, value in values.items():
-        for one in value if isinstance(value, list) else [value]:
-            setattr(made, name, one)
-    return made
+        for item in value if isinstance(value, list) else [value]:
+            setattr(result, name, item)
+    return result
 
 
 class Broker:
+    """Connection settings for the cluster under test, which has one port per node."""
+
     def __init__(self, options):
         self.ports = options.port
         self.transport = options.transport
@@ -37,16 +39,17 @@ class Broker:
 
 
 class Client:
-    """Connected, once it is made."""
+    """A connected client: the constructor waits for a successful CONNACK."""
 
-    def __init__(self, broker, client_id, clean=True, expiry_s=None, will=None, **asked):
+    def __init__(self, broker, client_id, clean=True, expiry_s=None, will=None, **props):
         self.broker = broker
         self.messages = queue.Queue()
-        self._answers = {}
-        self._answered = threading.Condition()
+        self._responses = {}
+        self._state_changed = threading.Condition()
         self.connack = None
+        # The ID's length selects the node, so a client always reconnects to the same one.
         port = broker.ports[len(client_id) % 2]
-        self.ended = None
+        self.close_code = None
         is_websocket = broker.transport in ("ws", "wss")
         self.paho = paho.Client(
             CallbackAPIVersion.VERSION2,
@@ -56,7 +59,7 @@ class Client:
             transport="websockets" if is_websocket else "tcp",
             reconnect_on_failure=False,
         )
-        self.paho.connect_timeout = PATIENCE_S
+        self.paho.connect_timeout = TIMEOUT_S
         if is_websocket:
             self.paho.ws_set_options(path="/mqtt")
         if broker.transport in ("tls", "wss"):
@@ -66,17 +69,17 @@ class Client:
         self.paho.on_connect = self._on_connect
         self.paho.on_disconnect = self._on_disconnect
         self.paho.on_message = lambda _client, _data, message: self.messages.put(message)
-        self.paho.on_subscribe = lambda _c, _d, mid, codes, _p: self._answer(mid, codes)
-        self.paho.on_unsubscribe = lambda _c, _d, mid, codes, _p: self._answer(mid, codes)
-        self.paho.on_publish = lambda _c, _d, mid, code, _p: self._answer(mid, code)
+        self.paho.on_subscribe = lambda _c, _d, mid, codes, _p: self._on_response(mid, codes)
+        self.paho.on_unsubscribe = lambda _c, _d, mid, codes, _p: self._on_response(mid, codes)
+        self.paho.on_publish = lambda _c, _d, mid, code, _p: self._on_response(mid, code)
         if broker.is_v5:
             if expiry_s is not None:
-                asked["SessionExpiryInterval"] = expiry_s
+                props["SessionExpiryInterval"] = expiry_s
             self.paho.connect(
                 "127.0.0.1",
                 port,
                 clean_start=clean,
-                properties=properties("CONNECT", **asked),
+                properties=properties("CONNECT", **props),
             )
         else:
             self.paho.connect("127.0.0.1", port)
@@ -87,88 +90,88 @@ class Client:
         self.session_present = flags.session_present
 
     def _on_connect(self, _client, _data, flags, code, properties):
-        with self._answered:
+        with self._state_changed:
             self.connack = (flags, code, properties)
-            self._answered.notify_all()
+            self._state_changed.notify_all()
 
     def _on_disconnect(self, _client, _data, _flags, code, _properties):
-        with self._answered:
-            self.ended = code
-            self._answered.notify_all()
+        with self._state_changed:
+            self.close_code = code
+            self._state_changed.notify_all()
 
-    def _answer(self, mid, answer):
-        with self._answered:
-            self._answers[mid] = answer
-            self._answered.notify_all()
+    def _on_response(self, mid, response):
+        with self._state_changed:
+            self._responses[mid] = response
+            self._state_changed.notify_all()
 
-    def _wait(self, what, find):
-        with self._answered:
-            came = self._answered.wait_for(lambda: find() is not None, PATIENCE_S)
-            assert came, f"no {what} within {PATIENCE_S} s"
-            return find()
+    def _wait(self, description, get_value):
+        with self._state_changed:
+            is_set = self._state_changed.wait_for(lambda: get_value() is not None, TIMEOUT_S)
+            assert is_set, f"no {description} within {TIMEOUT_S} s"
+            return get_value()
 
-    def _wait_answer(self, what, mid):
-        self._wait(what, lambda: self._answers.get(mid))
-        return self._answers.pop(mid)
+    def _wait_response(self, description, mid):
+        self._wait(description, lambda: self._responses.get(mid))
+        return self._responses.pop(mid)
 
-    def subscribe(self, topic, qos=0, options=None, **asked):
-        """Returns the reason code: in both versions the granted QoS, or an error."""
-        extra = {"properties": properties("SUBSCRIBE", **asked)} if asked else {}
+    def subscribe(self, topic, qos=0, options=None, **props):
+        """Returns the SUBACK reason code: the granted QoS, or an error code."""
+        extra = {"properties": properties("SUBSCRIBE", **props)} if props else {}
         if options is None:
             result, mid = self.paho.subscribe(topic, qos, **extra)
         else:
             result, mid = self.paho.subscribe(topic, options=options, **extra)
         assert result == paho.MQTT_ERR_SUCCESS, result
-        (code,) = self._wait_answer("SUBACK", mid)
+        (code,) = self._wait_response("SUBACK", mid)
         return code.value
 
     def unsubscribe(self, topic):
         result, mid = self.paho.unsubscribe(topic)
         assert result == paho.MQTT_ERR_SUCCESS, result
-        codes = self._wait_answer("UNSUBACK", mid)
+        codes = self._wait_response("UNSUBACK", mid)
         return [code.value for code in codes]
 
-    def publish(self, topic, payload, qos=1, retain=False, **given):
+    def publish(self, topic, payload, qos=1, retain=False, **props):
         """Returns the reason code of the acknowledgement, for QoS 1 and 2."""
-        extra = {"properties": properties("PUBLISH", **given)} if given else {}
+        extra = {"properties": properties("PUBLISH", **props)} if props else {}
         info = self.paho.publish(topic, payload, qos, retain, **extra)
         assert info.rc == paho.MQTT_ERR_SUCCESS, info.rc
-        code = self._wait_answer("acknowledgement", info.mid)
+        code = self._wait_response("acknowledgement", info.mid)
         return code.value
 
     def publish_all(self, topic, payloads, qos):
-        """One after the other, without waiting for an acknowledgement between them."""
+        """Publishes all payloads back to back, then waits for all acknowledgements."""
         infos = [self.paho.publish(topic, payload, qos) for payload in payloads]
         for info in infos:
-            self._wait_answer("acknowledgement", info.mid)
+            self._wait_response("acknowledgement", info.mid)
 
     def receive(self):
-        return self.messages.get(timeout=PATIENCE_S)
+        return self.messages.get(timeout=TIMEOUT_S)
 
     def receive_until(self, payload):
-        """What comes before the message with that payload, which comes at last."""
-        before = []
+        """Receives until a message with `payload` arrives, and returns the messages before it."""
+        preceding = []
         while True:
             message = self.receive()
             if message.payload == payload:
-                return before
-            before.append(message)
+                return preceding
+            preceding.append(message)
 
-    def wait_end(self):
-        """The code of the end that somebody else brought about."""
-        code = self._wait("end", lambda: self.ended)
+    def wait_closed(self):
+        """Waits for the connection to close, and returns the reason code."""
+        code = self._wait("disconnect", lambda: self.close_code)
         self.paho.loop_stop()
         return code.value
 
     def disconnect(self):
         self.paho.disconnect()
-        self.wait_end()
+        self.wait_closed()
 
     def kill(self):
-        """Ends the connection below TLS and WebSocket, without a word."""
+        """Shuts down the TCP socket without a DISCONNECT or a TLS or WebSocket close."""
         duplicate = socket.fromfd(
             self.paho.socket().fileno(), socket.AF_INET, socket.SOCK_STREAM
         )
         duplicate.shutdown(socket.SHUT_RDWR)
         duplicate.close()
-        self.wait_end()
+        self.wait_closed()

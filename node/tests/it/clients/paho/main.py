@@ -1,5 +1,8 @@
-"""Runs scenarios over one transport in one version, and prints `ok NAME` for each
-that went well. The test that calls it says which; see matrix.rs."""
+"""Runs paho-mqtt interoperability scenarios over one transport and protocol version.
+
+Prints `ok NAME` for each scenario that passes. The Rust test in ../paho_mqttjs.rs passes the
+scenario names, which are listed in ../matrix.rs.
+"""
 
 import argparse
 import secrets
@@ -22,17 +25,17 @@ def main():
     broker = Broker(options)
     has_failed = False
     for scenario in options.scenario:
-        function = scenario.replace("-", "_")
-        run = getattr(both_versions, function, None) or getattr(only_v5, function)
+        function_name = scenario.replace("-", "_")
+        run = getattr(both_versions, function_name, None) or getattr(only_v5, function_name)
         try:
-            # Others run against the same broker.
+            # Other tests share the cluster, so topics and client IDs get a random prefix.
             run(broker, f"{scenario}-{secrets.token_hex(6)}")
             print("ok", scenario, flush=True)
         except Exception:
             has_failed = True
             print("FAILED", scenario, flush=True)
             traceback.print_exc(file=sys.stdout)
-    # A scenario that failed leaves its connections open, and their threads.
+    # Exit explicitly: a failed scenario leaves connections and their threads running.
     sys.stdout.flush()
     sys.exit(1 if has_failed else 0)
 

@@ -1,4 +1,8 @@
-"""What only MQTT 5.0 has."""
+"""Scenarios for MQTT 5.0 features, run with paho-mqtt.
+
+Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
+that a message is not delivered, they publish an `end` marker and check what precedes it.
+"""
 
 import time
 
@@ -10,210 +14,211 @@ NO_MATCHING_SUBSCRIBERS = 0x10
 NO_SUBSCRIPTION_EXISTED = 0x11
 
 
-def message_properties(broker, name):
-    answering = broker.client(f"{name}-answering")
-    answering.subscribe(f"{name}/question", 1)
-    asking = broker.client(f"{name}-asking")
-    asking.subscribe(f"{name}/answer", 1)
-    pairs = [("a", "1"), ("b", ""), ("a", "2"), ("ключ", "значение")]
-    asking.publish(
-        f"{name}/question",
+def message_properties(broker, prefix):
+    responder = broker.client(f"{prefix}-responder")
+    responder.subscribe(f"{prefix}/request", 1)
+    caller = broker.client(f"{prefix}-caller")
+    caller.subscribe(f"{prefix}/response", 1)
+    user_properties = [("a", "1"), ("b", ""), ("a", "2"), ("ключ", "значение")]
+    caller.publish(
+        f"{prefix}/request",
         "wie spät?".encode(),
-        UserProperty=pairs,
-        ResponseTopic=f"{name}/answer",
+        UserProperty=user_properties,
+        ResponseTopic=f"{prefix}/response",
         CorrelationData=bytes(range(256)),
         ContentType="text/plain",
         PayloadFormatIndicator=1,
     )
-    question = answering.receive().properties
-    equal(question.UserProperty, pairs)
-    equal((question.ContentType, question.PayloadFormatIndicator), ("text/plain", 1))
-    answering.publish(
-        question.ResponseTopic, b"12", CorrelationData=question.CorrelationData
+    request = responder.receive().properties
+    equal(request.UserProperty, user_properties)
+    equal((request.ContentType, request.PayloadFormatIndicator), ("text/plain", 1))
+    responder.publish(
+        request.ResponseTopic, b"12", CorrelationData=request.CorrelationData
     )
-    answer = asking.receive()
-    equal((answer.topic, answer.payload), (f"{name}/answer", b"12"))
-    equal(answer.properties.CorrelationData, bytes(range(256)))
-    assert not hasattr(answer.properties, "UserProperty"), answer.properties
-    for client in [answering, asking]:
+    response = caller.receive()
+    equal((response.topic, response.payload), (f"{prefix}/response", b"12"))
+    equal(response.properties.CorrelationData, bytes(range(256)))
+    assert not hasattr(response.properties, "UserProperty"), response.properties
+    for client in [responder, caller]:
         client.disconnect()
 
 
-def message_expiry(broker, name):
-    publisher = broker.client(f"{name}-publisher")
-    will = {"topic": f"{name}-left", "payload": b"gone", "qos": 1}
+def message_expiry(broker, prefix):
+    publisher = broker.client(f"{prefix}-publisher")
+    will = {"topic": f"{prefix}-left", "payload": b"gone", "qos": 1}
     publisher.subscribe(will["topic"], 1)
-    away = broker.client(f"{name}-away", clean=False, expiry_s=600, will=will)
-    away.subscribe(f"{name}/#", 1)
-    away.kill()
-    # What is sent before the broker knows that it left is sent again, however old it is.
+    subscriber = broker.client(f"{prefix}-away", clean=False, expiry_s=600, will=will)
+    subscriber.subscribe(f"{prefix}/#", 1)
+    subscriber.kill()
+    # Wait for the will. A message sent before the broker notices the disconnect is in flight,
+    # and would be retransmitted even after it has expired.
     publisher.receive()
-    publisher.publish(f"{name}/a", b"brief", MessageExpiryInterval=1)
-    publisher.publish(f"{name}/a", b"long", MessageExpiryInterval=500)
-    publisher.publish(f"{name}/r", b"brief", retain=True, MessageExpiryInterval=1)
+    publisher.publish(f"{prefix}/a", b"brief", MessageExpiryInterval=1)
+    publisher.publish(f"{prefix}/a", b"long", MessageExpiryInterval=500)
+    publisher.publish(f"{prefix}/r", b"brief", retain=True, MessageExpiryInterval=1)
     time.sleep(2.5)
-    back = broker.client(f"{name}-away", clean=False, expiry_s=600)
-    message = back.receive()
+    resumed = broker.client(f"{prefix}-away", clean=False, expiry_s=600)
+    message = resumed.receive()
     equal(message.payload, b"long")
-    left = message.properties.MessageExpiryInterval
-    assert 0 < left <= 498, left
-    late = broker.client(f"{name}-late")
-    late.subscribe(f"{name}/#", 1)
-    publisher.publish(f"{name}/a", b"end")
-    for client in [back, late]:
+    remaining_s = message.properties.MessageExpiryInterval
+    assert 0 < remaining_s <= 498, remaining_s
+    late_subscriber = broker.client(f"{prefix}-late")
+    late_subscriber.subscribe(f"{prefix}/#", 1)
+    publisher.publish(f"{prefix}/a", b"end")
+    for client in [resumed, late_subscriber]:
         equal(client.receive_until(b"end"), [])
-    for client in [publisher, back, late]:
+    for client in [publisher, resumed, late_subscriber]:
         client.disconnect()
 
 
-def subscription_identifiers(broker, name):
-    client = broker.client(name)
-    client.subscribe(f"{name}/#", 0, SubscriptionIdentifier=7)
-    client.subscribe(f"{name}/a", 1, SubscriptionIdentifier=268_435_455)
-    client.publish(f"{name}/a", b"x")
+def subscription_identifiers(broker, prefix):
+    client = broker.client(prefix)
+    client.subscribe(f"{prefix}/#", 0, SubscriptionIdentifier=7)
+    client.subscribe(f"{prefix}/a", 1, SubscriptionIdentifier=268_435_455)
+    client.publish(f"{prefix}/a", b"x")
     message = client.receive()
     equal(sorted(message.properties.SubscriptionIdentifier), [7, 268_435_455])
     equal(message.qos, 1)
-    client.publish(f"{name}/b", b"x")
+    client.publish(f"{prefix}/b", b"x")
     equal(client.receive().properties.SubscriptionIdentifier, [7])
     client.disconnect()
 
 
-def no_local(broker, name):
-    client = broker.client(name)
-    other = broker.client(f"{name}-other")
-    equal(client.subscribe(f"{name}/a", options=SubscribeOptions(qos=1, noLocal=True)), 1)
-    client.publish(f"{name}/a", b"own")
-    other.publish(f"{name}/a", b"other's")
+def no_local(broker, prefix):
+    client = broker.client(prefix)
+    other = broker.client(f"{prefix}-other")
+    equal(client.subscribe(f"{prefix}/a", options=SubscribeOptions(qos=1, noLocal=True)), 1)
+    client.publish(f"{prefix}/a", b"own")
+    other.publish(f"{prefix}/a", b"other's")
     equal(client.receive().payload, b"other's")
-    for one in [client, other]:
-        one.disconnect()
+    client.disconnect()
+    other.disconnect()
 
 
-def retain_handling(broker, name):
-    client = broker.client(name)
-    client.publish(f"{name}/a", b"kept", retain=True)
+def retain_handling(broker, prefix):
+    client = broker.client(prefix)
+    client.publish(f"{prefix}/a", b"kept", retain=True)
 
     def subscribe(handling):
         options = SubscribeOptions(qos=1, retainHandling=handling)
-        equal(client.subscribe(f"{name}/+", options=options), 1)
-        client.publish(f"{name}/b", b"end")
+        equal(client.subscribe(f"{prefix}/+", options=options), 1)
+        client.publish(f"{prefix}/b", b"end")
         return [message.payload for message in client.receive_until(b"end")]
 
     equal(subscribe(SubscribeOptions.RETAIN_DO_NOT_SEND), [])
     equal(subscribe(SubscribeOptions.RETAIN_SEND_IF_NEW_SUB), [])
     equal(subscribe(SubscribeOptions.RETAIN_SEND_ON_SUBSCRIBE), [b"kept"])
     equal(subscribe(SubscribeOptions.RETAIN_SEND_ON_SUBSCRIBE), [b"kept"])
-    equal(client.unsubscribe(f"{name}/+"), [0])
+    equal(client.unsubscribe(f"{prefix}/+"), [0])
     equal(subscribe(SubscribeOptions.RETAIN_SEND_IF_NEW_SUB), [b"kept"])
-    client.publish(f"{name}/a", b"", retain=True)
+    client.publish(f"{prefix}/a", b"", retain=True)
     client.disconnect()
 
 
-def retain_as_published(broker, name):
-    client = broker.client(name)
+def retain_as_published(broker, prefix):
+    client = broker.client(prefix)
     options = SubscribeOptions(qos=1, retainAsPublished=True)
-    client.subscribe(f"{name}/a", options=options)
-    client.publish(f"{name}/a", b"kept", retain=True)
-    client.publish(f"{name}/a", b"passing")
+    client.subscribe(f"{prefix}/a", options=options)
+    client.publish(f"{prefix}/a", b"kept", retain=True)
+    client.publish(f"{prefix}/a", b"not retained")
     equal([client.receive().retain for _ in range(2)], [True, False])
-    client.publish(f"{name}/a", b"", retain=True)
+    client.publish(f"{prefix}/a", b"", retain=True)
     client.disconnect()
 
 
-def topic_alias_to_broker(broker, name):
-    subscriber = broker.client(f"{name}-subscriber")
-    subscriber.subscribe(f"{name}/#", 1)
-    publisher = broker.client(f"{name}-publisher")
+def topic_alias_to_broker(broker, prefix):
+    subscriber = broker.client(f"{prefix}-subscriber")
+    subscriber.subscribe(f"{prefix}/#", 1)
+    publisher = broker.client(f"{prefix}-publisher")
     assert publisher.connack_properties.TopicAliasMaximum >= 2
     steps = [("a", 1), ("", 1), ("b", 2), ("", 2), ("c", 1), ("", 1)]
     for level, alias in steps:
-        topic = f"{name}/{level}" if level else ""
+        topic = f"{prefix}/{level}" if level else ""
         publisher.publish(topic, b"x", TopicAlias=alias)
-    came = [subscriber.receive().topic for _ in steps]
-    equal(came, [f"{name}/{level}" for level in "aabbcc"])
+    received = [subscriber.receive().topic for _ in steps]
+    equal(received, [f"{prefix}/{level}" for level in "aabbcc"])
     for client in [subscriber, publisher]:
         client.disconnect()
 
 
-def topic_alias_to_client(broker, name):
-    subscriber = broker.client(f"{name}-subscriber", TopicAliasMaximum=2)
-    subscriber.subscribe(f"{name}/#", 1)
-    publisher = broker.client(f"{name}-publisher")
-    topics = [f"{name}/{level}" for level in "abcabc"]
+def topic_alias_to_client(broker, prefix):
+    subscriber = broker.client(f"{prefix}-subscriber", TopicAliasMaximum=2)
+    subscriber.subscribe(f"{prefix}/#", 1)
+    publisher = broker.client(f"{prefix}-publisher")
+    topics = [f"{prefix}/{level}" for level in "abcabc"]
     for topic in topics:
         publisher.publish(topic, b"x")
-    # paho leaves it to its users to put the topic in place of the alias.
-    names, came = {}, []
+    # paho does not resolve topic aliases, so resolve them here.
+    aliases, received = {}, []
     for _ in topics:
         message = subscriber.receive()
         alias = getattr(message.properties, "TopicAlias", None)
         if message.topic:
-            names[alias] = message.topic
-        came.append(message.topic or names[alias])
-    equal(came, topics)
-    equal(sorted(alias for alias in names if alias is not None), [1, 2])
+            aliases[alias] = message.topic
+        received.append(message.topic or aliases[alias])
+    equal(received, topics)
+    equal(sorted(alias for alias in aliases if alias is not None), [1, 2])
     for client in [subscriber, publisher]:
         client.disconnect()
 
 
-def reason_codes(broker, name):
-    client = broker.client(name)
-    # At QoS 2, paho tells the code of the PUBCOMP, not that of the PUBREC.
-    equal(client.publish(f"{name}/a", b"x", 1), NO_MATCHING_SUBSCRIBERS)
-    equal(client.unsubscribe(f"{name}/a"), [NO_SUBSCRIPTION_EXISTED])
-    equal(client.subscribe(f"{name}/a", 2), 2)
+def reason_codes(broker, prefix):
+    client = broker.client(prefix)
+    # Only QoS 1 is checked: at QoS 2, paho reports the code of the PUBCOMP, not the PUBREC.
+    equal(client.publish(f"{prefix}/a", b"x", 1), NO_MATCHING_SUBSCRIBERS)
+    equal(client.unsubscribe(f"{prefix}/a"), [NO_SUBSCRIPTION_EXISTED])
+    equal(client.subscribe(f"{prefix}/a", 2), 2)
     for qos in [1, 2]:
-        equal(client.publish(f"{name}/a", b"x", qos), 0)
+        equal(client.publish(f"{prefix}/a", b"x", qos), 0)
         equal(client.receive().qos, qos)
-    equal(client.unsubscribe(f"{name}/a"), [0])
+    equal(client.unsubscribe(f"{prefix}/a"), [0])
     client.disconnect()
 
 
-def will_properties(broker, name):
-    witness = broker.client(f"{name}-witness")
-    witness.subscribe(f"{name}/#", 1)
+def will_properties(broker, prefix):
+    watcher = broker.client(f"{prefix}-watcher")
+    watcher.subscribe(f"{prefix}/#", 1)
 
-    def mortal(number, delay_s):
-        given = properties(
+    def connect_with_will(number, delay_s):
+        will_props = properties(
             "WILLMESSAGE",
             WillDelayInterval=delay_s,
             UserProperty=[("why", "killed")],
             ContentType="text/plain",
         )
         return broker.client(
-            f"{name}-mortal-{number}",
+            f"{prefix}-will-owner-{number}",
             clean=False,
             expiry_s=600,
             will={
-                "topic": f"{name}/will-{number}",
+                "topic": f"{prefix}/will-{number}",
                 "payload": b"gone",
                 "qos": 1,
-                "properties": given,
+                "properties": will_props,
             },
         )
 
-    # Whose delay is not over has not died, and comes back to its session.
-    lucky = mortal(1, 600)
-    lucky.kill()
-    lucky = mortal(1, 600)
-    equal(lucky.session_present, True)
-    killed = time.monotonic()
-    mortal(2, 3).kill()
-    message = witness.receive()
-    equal((message.topic, message.payload), (f"{name}/will-2", b"gone"))
+    # A client that resumes its session within the will delay cancels the will.
+    resumed = connect_with_will(1, 600)
+    resumed.kill()
+    resumed = connect_with_will(1, 600)
+    equal(resumed.session_present, True)
+    killed_at = time.monotonic()
+    connect_with_will(2, 3).kill()
+    message = watcher.receive()
+    equal((message.topic, message.payload), (f"{prefix}/will-2", b"gone"))
     equal(message.properties.UserProperty, [("why", "killed")])
     equal(message.properties.ContentType, "text/plain")
-    waited = time.monotonic() - killed
+    waited = time.monotonic() - killed_at
     assert waited > 2, f"{waited} s"
-    for client in [witness, lucky]:
+    for client in [watcher, resumed]:
         client.disconnect()
 
 
-def assigned_client_id(broker, _name):
+def assigned_client_id(broker, _prefix):
     first = broker.client("")
     second = broker.client("")
-    ids = [one.connack_properties.AssignedClientIdentifier for one in (first, second)]
+    ids = [client.connack_properties.AssignedClientIdentifier for client in (first, second)]
     assert all(ids) and ids[0] != ids[1], ids
     for client in [first, second]:
         client.disconnect()

@@ -1,8 +1,11 @@
-//! What MQTT 3.1.1 and 5.0 have in common.
+//! Scenarios common to MQTT 3.1.1 and 5.0, run with the rumqttc client library.
+//!
+//! Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
+//! that a message is not delivered, they publish an `end` marker and check what precedes it.
 
 use bytes::Bytes;
 
-use super::client::{Asked, Way, Will};
+use super::client::{ConnectOptions, Connector, Will};
 
 fn payloads() -> [Bytes; 4] {
     let every_byte: Vec<u8> = (0..=255).collect();
@@ -14,44 +17,46 @@ fn payloads() -> [Bytes; 4] {
     ]
 }
 
-pub(super) fn lasting() -> Asked {
-    Asked {
-        expiry_s: Some(600),
-        ..Asked::default()
+pub(super) fn persistent_session() -> ConnectOptions {
+    ConnectOptions {
+        session_expiry_s: Some(600),
+        ..ConnectOptions::default()
     }
 }
 
-pub(super) async fn round_trip(way: &Way, name: &str, qos: u8) {
-    let mut subscriber = way.connect(&format!("{name}-subscriber")).await;
-    let mut lower = way.connect(&format!("{name}-lower")).await;
-    let mut publisher = way.connect(&format!("{name}-publisher")).await;
-    let (topic, filter) = (format!("{name}/a"), format!("{name}/+"));
+/// Payloads arrive unchanged, at the lower of the publish QoS and the subscription QoS.
+pub(super) async fn round_trip(connector: &Connector, prefix: &str, qos: u8) {
+    let mut subscriber = connector.connect(&format!("{prefix}-subscriber")).await;
+    let mut qos0_subscriber = connector.connect(&format!("{prefix}-lower")).await;
+    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
+    let (topic, filter) = (format!("{prefix}/a"), format!("{prefix}/+"));
     assert_eq!(subscriber.subscribe(&filter, qos).await, qos);
-    assert_eq!(lower.subscribe(&filter, 0).await, 0);
+    assert_eq!(qos0_subscriber.subscribe(&filter, 0).await, 0);
     for payload in payloads() {
         let published = publisher.publish_with(&topic, qos, false, payload, None);
         assert_eq!(published.await, 0);
     }
-    for (receiver, granted) in [(&mut subscriber, qos), (&mut lower, 0)] {
+    for (receiver, granted_qos) in [(&mut subscriber, qos), (&mut qos0_subscriber, 0)] {
         for payload in payloads() {
             let message = receiver.receive().await;
-            assert_eq!((&message.topic, message.qos), (&topic, granted));
+            assert_eq!((&message.topic, message.qos), (&topic, granted_qos));
             assert_eq!((message.retain, message.duplicate), (false, false));
-            let bytes = message.payload.len();
-            assert!(message.payload == payload, "{bytes} bytes");
+            let payload_len = message.payload.len();
+            assert!(message.payload == payload, "{payload_len} bytes");
         }
     }
-    for client in [subscriber, lower, publisher] {
+    for client in [subscriber, qos0_subscriber, publisher] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn burst(way: &Way, name: &str) {
-    let mut subscriber = way.connect(&format!("{name}-subscriber")).await;
-    let mut publisher = way.connect(&format!("{name}-publisher")).await;
+/// Pipelined messages arrive once and in order at every QoS.
+pub(super) async fn burst(connector: &Connector, prefix: &str) {
+    let mut subscriber = connector.connect(&format!("{prefix}-subscriber")).await;
+    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
     let sent: Vec<String> = (0..300).map(|number| number.to_string()).collect();
     for qos in [0, 1, 2] {
-        let topic = format!("{name}/{qos}");
+        let topic = format!("{prefix}/{qos}");
         subscriber.subscribe(&topic, qos).await;
         publisher.publish_all(&topic, &sent, qos).await;
         for payload in &sent {
@@ -60,90 +65,109 @@ pub(super) async fn burst(way: &Way, name: &str) {
             assert_eq!((&message.topic, message.qos), (&topic, qos));
         }
     }
-    publisher.publish(&format!("{name}/2"), "end").await;
+    publisher.publish(&format!("{prefix}/2"), "end").await;
     assert!(subscriber.receive_until("end").await.is_empty());
     for client in [subscriber, publisher] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn retained(way: &Way, name: &str) {
-    let mut publisher = way.connect(&format!("{name}-publisher")).await;
-    let mut witness = way.connect(&format!("{name}-witness")).await;
-    let (topic, filter) = (format!("{name}/a"), format!("{name}/+"));
-    witness.subscribe(&filter, 1).await;
+/// A late subscriber gets the latest retained message; an empty payload deletes it.
+pub(super) async fn retained(connector: &Connector, prefix: &str) {
+    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
+    let mut watcher = connector.connect(&format!("{prefix}-watcher")).await;
+    let (topic, filter) = (format!("{prefix}/a"), format!("{prefix}/+"));
+    watcher.subscribe(&filter, 1).await;
     for payload in ["old", "kept"] {
-        publisher.retain(&topic, payload).await;
-        let seen = witness.receive().await;
-        assert_eq!((seen.payload, seen.retain), (payload.into(), false));
+        publisher.publish_retained(&topic, payload).await;
+        let live_message = watcher.receive().await;
+        assert_eq!(
+            (live_message.payload, live_message.retain),
+            (payload.into(), false)
+        );
     }
-    let mut late = way.connect(&format!("{name}-late")).await;
-    late.subscribe(&filter, 1).await;
-    let kept = late.receive().await;
-    assert_eq!((&kept.topic, kept.payload), (&topic, "kept".into()));
-    assert_eq!((kept.qos, kept.retain), (1, true));
-    publisher.retain(&topic, "").await;
-    for client in [&mut witness, &mut late] {
+    let mut late_subscriber = connector.connect(&format!("{prefix}-late")).await;
+    late_subscriber.subscribe(&filter, 1).await;
+    let retained_message = late_subscriber.receive().await;
+    assert_eq!(
+        (&retained_message.topic, retained_message.payload),
+        (&topic, "kept".into())
+    );
+    assert_eq!((retained_message.qos, retained_message.retain), (1, true));
+    publisher.publish_retained(&topic, "").await;
+    for client in [&mut watcher, &mut late_subscriber] {
         assert_eq!(client.receive().await.payload, "");
     }
-    let mut later = way.connect(&format!("{name}-later")).await;
-    later.subscribe(&filter, 1).await;
+    let mut last_subscriber = connector.connect(&format!("{prefix}-later")).await;
+    last_subscriber.subscribe(&filter, 1).await;
     publisher.publish(&topic, "end").await;
-    assert!(later.receive_until("end").await.is_empty());
-    for client in [publisher, witness, late, later] {
+    assert!(last_subscriber.receive_until("end").await.is_empty());
+    for client in [publisher, watcher, late_subscriber, last_subscriber] {
         client.disconnect().await;
     }
 }
 
-fn mortal(name: &str, retain: bool) -> Asked {
-    Asked {
+fn options_with_will(prefix: &str, retain: bool) -> ConnectOptions {
+    ConnectOptions {
         will: Some(Will {
-            topic: format!("{name}/will"),
+            topic: format!("{prefix}/will"),
             retain,
             properties: None,
         }),
-        ..Asked::default()
+        ..ConnectOptions::default()
     }
 }
 
-pub(super) async fn will(way: &Way, name: &str) {
-    let topic = format!("{name}/will");
-    let mut witness = way.connect(&format!("{name}-witness")).await;
-    witness.subscribe(&topic, 1).await;
-    let id = format!("{name}-mortal");
-    way.connect_with(&id, mortal(name, true)).await.kill().await;
-    let came = witness.receive().await;
-    assert_eq!(came.payload, Will::PAYLOAD);
-    assert_eq!((came.qos, came.retain), (1, false));
-    let mut late = way.connect(&format!("{name}-late")).await;
-    late.subscribe(&topic, 1).await;
-    assert!(late.receive().await.retain);
-    late.retain(&topic, "").await;
-    for client in [witness, late] {
+/// Killing a client publishes its will, which is also retained.
+pub(super) async fn will(connector: &Connector, prefix: &str) {
+    let topic = format!("{prefix}/will");
+    let mut watcher = connector.connect(&format!("{prefix}-watcher")).await;
+    watcher.subscribe(&topic, 1).await;
+    let client_id = format!("{prefix}-will-owner");
+    connector
+        .connect_with(&client_id, options_with_will(prefix, true))
+        .await
+        .kill()
+        .await;
+    let will_message = watcher.receive().await;
+    assert_eq!(will_message.payload, Will::PAYLOAD);
+    assert_eq!((will_message.qos, will_message.retain), (1, false));
+    let mut late_subscriber = connector.connect(&format!("{prefix}-late")).await;
+    late_subscriber.subscribe(&topic, 1).await;
+    assert!(late_subscriber.receive().await.retain);
+    late_subscriber.publish_retained(&topic, "").await;
+    for client in [watcher, late_subscriber] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn no_will_after_disconnect(way: &Way, name: &str) {
-    let mut witness = way.connect(&format!("{name}-witness")).await;
-    witness.subscribe(&format!("{name}/#"), 1).await;
-    let id = format!("{name}-mortal");
-    let first = way.connect_with(&id, mortal(name, false)).await;
+pub(super) async fn no_will_after_disconnect(connector: &Connector, prefix: &str) {
+    let mut watcher = connector.connect(&format!("{prefix}-watcher")).await;
+    watcher.subscribe(&format!("{prefix}/#"), 1).await;
+    let client_id = format!("{prefix}-will-owner");
+    let first = connector
+        .connect_with(&client_id, options_with_will(prefix, false))
+        .await;
     first.disconnect().await;
-    // The broker answers this one when it is through with the one before.
-    let mut second = way.connect(&id).await;
-    second.publish(&format!("{name}/end"), "end").await;
-    assert!(witness.receive_until("end").await.is_empty());
-    for client in [witness, second] {
+    // The broker accepts this client ID again only after it has finished with the previous
+    // connection, so a will would arrive before `end`.
+    let mut second = connector.connect(&client_id).await;
+    second.publish(&format!("{prefix}/end"), "end").await;
+    assert!(watcher.receive_until("end").await.is_empty());
+    for client in [watcher, second] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn session_resume(way: &Way, name: &str) {
-    let id = format!("{name}-lasting");
-    let topic = |qos: u8| format!("{name}/{qos}");
-    let mut publisher = way.connect(&format!("{name}-publisher")).await;
-    let mut client = way.connect_with(&id, lasting()).await;
+/// A persistent session receives the messages published while its client was offline, after both a
+/// clean and an abrupt disconnect. A clean start then discards the session.
+pub(super) async fn session_resume(connector: &Connector, prefix: &str) {
+    let client_id = format!("{prefix}-durable");
+    let topic = |qos: u8| format!("{prefix}/{qos}");
+    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
+    let mut client = connector
+        .connect_with(&client_id, persistent_session())
+        .await;
     assert!(!client.session_present);
     for qos in [1, 2] {
         assert_eq!(client.subscribe(&topic(qos), qos).await, qos);
@@ -162,76 +186,90 @@ pub(super) async fn session_resume(way: &Way, name: &str) {
                 assert_eq!(published.await, 0);
             }
         }
-        client = way.connect_with(&id, lasting()).await;
+        client = connector
+            .connect_with(&client_id, persistent_session())
+            .await;
         assert!(client.session_present);
-        let mut came = Vec::new();
-        while came.len() < 2 * sent.len() {
-            came.push(client.receive().await);
+        let mut received = Vec::new();
+        while received.len() < 2 * sent.len() {
+            received.push(client.receive().await);
         }
-        client.complete(sent.len()).await;
-        // The broker has this after the last PUBCOMP.
-        client.publish(&format!("{name}/settled"), "").await;
+        client.wait_for_pubrels(sent.len()).await;
+        // The PUBACK of this message proves that the broker has read the last PUBCOMP.
+        client.publish(&format!("{prefix}/barrier"), "").await;
         for qos in [1, 2] {
-            let of_qos = came.iter().filter(|one| one.topic == topic(qos));
-            let (payloads, given): (Vec<_>, Vec<_>) =
-                of_qos.map(|one| (&one.payload[..], one.qos)).unzip();
+            let on_topic = received
+                .iter()
+                .filter(|message| message.topic == topic(qos));
+            let (payloads, qos_levels): (Vec<_>, Vec<_>) = on_topic
+                .map(|message| (&message.payload[..], message.qos))
+                .unzip();
             assert_eq!(payloads, sent.map(str::as_bytes));
-            assert_eq!(given, [qos; 3]);
+            assert_eq!(qos_levels, [qos; 3]);
         }
     }
     client.disconnect().await;
-    let mut anew = way.connect(&id).await;
-    assert!(!anew.session_present);
-    publisher.publish(&topic(1), "to nobody").await;
-    anew.subscribe(&format!("{name}/end"), 1).await;
-    publisher.publish(&format!("{name}/end"), "end").await;
-    assert!(anew.receive_until("end").await.is_empty());
-    for client in [publisher, anew] {
+    let mut clean_client = connector.connect(&client_id).await;
+    assert!(!clean_client.session_present);
+    publisher.publish(&topic(1), "not delivered").await;
+    clean_client.subscribe(&format!("{prefix}/end"), 1).await;
+    publisher.publish(&format!("{prefix}/end"), "end").await;
+    assert!(clean_client.receive_until("end").await.is_empty());
+    for client in [publisher, clean_client] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn shared_subscription(way: &Way, name: &str) {
-    let (topic, end) = (format!("{name}/t"), format!("{name}/end"));
-    let mut publisher = way.connect(&format!("{name}-publisher")).await;
-    let mut first = way.connect(&format!("{name}-1")).await;
-    let mut second = way.connect(&format!("{name}-2")).await;
+/// Each message goes to exactly one member of a shared subscription.
+pub(super) async fn shared_subscription(connector: &Connector, prefix: &str) {
+    let (topic, end_topic) = (format!("{prefix}/t"), format!("{prefix}/end"));
+    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
+    let mut first = connector.connect(&format!("{prefix}-1")).await;
+    let mut second = connector.connect(&format!("{prefix}-2")).await;
     for member in [&mut first, &mut second] {
-        let filter = format!("$share/{name}/{topic}");
+        let filter = format!("$share/{prefix}/{topic}");
         assert_eq!(member.subscribe(&filter, 1).await, 1);
-        member.subscribe(&end, 1).await;
+        member.subscribe(&end_topic, 1).await;
     }
     let sent: Vec<String> = (10..30).map(|number| number.to_string()).collect();
     for payload in &sent {
         publisher.publish(&topic, payload).await;
     }
-    publisher.publish(&end, "end").await;
-    let came = [
+    publisher.publish(&end_topic, "end").await;
+    let received = [
         first.receive_until("end").await,
         second.receive_until("end").await,
     ];
-    assert!(!came.iter().any(Vec::is_empty), "one had nothing: {came:?}");
-    let mut all = came.concat();
-    all.sort();
-    assert_eq!(all, sent);
-    // The one that stays has all of it.
+    assert!(
+        !received.iter().any(Vec::is_empty),
+        "a member received nothing: {received:?}"
+    );
+    let mut all_received = received.concat();
+    all_received.sort();
+    assert_eq!(all_received, sent);
+    // Once the first member is gone, the second receives every message.
     first.disconnect().await;
-    way.connect(&format!("{name}-1")).await.disconnect().await;
+    connector
+        .connect(&format!("{prefix}-1"))
+        .await
+        .disconnect()
+        .await;
     for payload in &sent {
         publisher.publish(&topic, payload).await;
     }
-    publisher.publish(&end, "end").await;
+    publisher.publish(&end_topic, "end").await;
     assert_eq!(second.receive_until("end").await, sent);
     for client in [second, publisher] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn take_over(way: &Way, name: &str) {
-    let topic = format!("{name}/a");
-    let first = way.connect(name).await;
-    let mut second = way.connect(name).await;
-    first.ended().await;
+/// A second connection with the same client ID closes the first.
+pub(super) async fn take_over(connector: &Connector, prefix: &str) {
+    let topic = format!("{prefix}/a");
+    let first = connector.connect(prefix).await;
+    let mut second = connector.connect(prefix).await;
+    first.wait_closed().await;
     second.subscribe(&topic, 1).await;
     second.publish(&topic, "here").await;
     assert_eq!(second.receive().await.payload, "here");

@@ -1,5 +1,5 @@
-//! One client of rumqttc, of either version, whose every step waits for the
-//! broker's answer. What is said to it and by it is put in the words of version 5.
+//! A test client on top of rumqttc, for MQTT 3.1.1 and 5.0. Each operation waits for the broker's
+//! response. Requests and events use the MQTT 5.0 types in both versions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,34 +15,36 @@ use tokio::task::JoinHandle;
 
 use super::{v3, v5};
 use crate::clients::matrix::{Transport, Version};
-use crate::support::wait::PATIENCE;
+use crate::support::wait::WAIT_TIMEOUT;
 
-/// How a client gets to the broker.
+/// Connects clients with a given transport and protocol version.
 #[derive(Clone)]
-pub(super) struct Way {
+pub(super) struct Connector {
     pub(super) transport: Transport,
     pub(super) version: Version,
+    /// One listener port on each of the cluster's two nodes.
     pub(super) ports: [u16; 2],
     pub(super) tls: Arc<ClientConfig>,
 }
 
-impl Way {
-    pub(super) fn port(&self, id: &str) -> u16 {
-        self.ports[id.len() % 2]
+impl Connector {
+    /// Selects a node by the length of `client_id`, so a client always reconnects to the same node.
+    pub(super) fn port(&self, client_id: &str) -> u16 {
+        self.ports[client_id.len() % 2]
     }
 
-    /// With a WebSocket, rumqttc takes an address for what it is told of the host.
-    pub(super) fn host(&self, id: &str) -> String {
+    /// Returns rumqttc's host argument, which must be a full URL for WebSocket transports.
+    pub(super) fn host(&self, client_id: &str) -> String {
         match self.transport {
             Transport::Tcp | Transport::Tls => "127.0.0.1".to_owned(),
             Transport::Ws | Transport::Wss => {
-                let (scheme, port) = (self.transport.name(), self.port(id));
+                let (scheme, port) = (self.transport.name(), self.port(client_id));
                 format!("{scheme}://127.0.0.1:{port}/mqtt")
             }
         }
     }
 
-    pub(super) fn carrier(&self) -> rumqttc::Transport {
+    pub(super) fn rumqttc_transport(&self) -> rumqttc::Transport {
         let tls = rumqttc::TlsConfiguration::Rustls(Arc::clone(&self.tls));
         match self.transport {
             Transport::Tcp => rumqttc::Transport::Tcp,
@@ -52,20 +54,21 @@ impl Way {
         }
     }
 
-    pub(super) async fn connect(&self, id: &str) -> Client {
-        self.connect_with(id, Asked::default()).await
+    pub(super) async fn connect(&self, client_id: &str) -> Client {
+        self.connect_with(client_id, ConnectOptions::default())
+            .await
     }
 
-    pub(super) async fn connect_with(&self, id: &str, asked: Asked) -> Client {
-        let (sender, events) = channel(QUEUE);
+    pub(super) async fn connect_with(&self, client_id: &str, options: ConnectOptions) -> Client {
+        let (sender, events) = channel(EVENT_QUEUE_CAPACITY);
         let (requests, driver) = match self.version {
             Version::V3_1_1 => {
-                let (requests, driver) = v3::start(self, id, &asked, sender);
-                (Requests::V3(requests), driver)
+                let (requests, driver) = v3::start(self, client_id, &options, sender);
+                (RequestHandle::V3(requests), driver)
             }
             Version::V5 => {
-                let (requests, driver) = v5::start(self, id, &asked, sender);
-                (Requests::V5(requests), driver)
+                let (requests, driver) = v5::start(self, client_id, &options, sender);
+                (RequestHandle::V5(requests), driver)
             }
         };
         let mut client = Client {
@@ -73,16 +76,16 @@ impl Way {
             events,
             driver,
             messages: VecDeque::new(),
-            released: 0,
+            pubrel_count: 0,
             session_present: false,
             connack: None,
         };
         let Event::Connected {
             session_present,
             properties,
-        } = client.answer().await
+        } = client.next_response().await
         else {
-            panic!("no CONNACK");
+            panic!("expected a CONNACK");
         };
         client.session_present = session_present;
         client.connack = properties;
@@ -90,11 +93,11 @@ impl Way {
     }
 }
 
-/// What a CONNECT says.
+/// The CONNECT settings that vary between scenarios.
 #[derive(Default)]
-pub(super) struct Asked {
-    /// The session is to be kept this long. In version 3.1.1 it only says that it is.
-    pub(super) expiry_s: Option<u32>,
+pub(super) struct ConnectOptions {
+    /// The session expiry interval. In MQTT 3.1.1, any value requests a persistent session.
+    pub(super) session_expiry_s: Option<u32>,
     pub(super) will: Option<Will>,
     pub(super) topic_alias_maximum: Option<u16>,
 }
@@ -119,7 +122,7 @@ pub(super) struct Message {
     pub(super) properties: PublishProperties,
 }
 
-/// What came from the broker, or from the connection.
+/// A packet from the broker, or a change in the state of the connection.
 #[derive(Debug)]
 pub(super) enum Event {
     Connected {
@@ -129,66 +132,69 @@ pub(super) enum Event {
     Message(Message),
     Subscribed(Vec<u8>),
     Unsubscribed(Vec<u8>),
-    /// A message with QoS 0 has been written.
-    Written,
+    /// A QoS 0 message has been written to the socket.
+    Qos0Written,
     Puback(u8),
     Pubrec(u8),
     Pubcomp,
     Pubrel,
-    Ended,
+    Closed,
 }
 
-pub(super) enum Requests {
+pub(super) enum RequestHandle {
     V3(rumqttc::AsyncClient),
     V5(rumqttc::v5::AsyncClient),
 }
 
 pub(super) struct Client {
-    requests: Requests,
+    requests: RequestHandle,
     events: Receiver<Event>,
+    /// The task that polls rumqttc's event loop and sends to `events`.
     driver: JoinHandle<()>,
-    /// Those that came before they were asked for.
+    /// Messages that arrived while waiting for a response, not yet returned by `receive`.
     messages: VecDeque<Message>,
-    /// Messages of QoS 2 whose PUBREL has come.
-    released: usize,
+    /// The number of PUBREL packets received.
+    pubrel_count: usize,
     pub(super) session_present: bool,
     pub(super) connack: Option<ConnAckProperties>,
 }
 
 impl Client {
-    async fn event(&mut self) -> Event {
+    /// Returns the next event other than PUBREL, which is only counted.
+    async fn next_event(&mut self) -> Event {
         loop {
-            match self.any_event().await {
-                Event::Pubrel => self.released += 1,
+            match self.next_raw_event().await {
+                Event::Pubrel => self.pubrel_count += 1,
                 event => return event,
             }
         }
     }
 
-    async fn any_event(&mut self) -> Event {
-        let came = tokio::time::timeout(PATIENCE, self.events.recv()).await;
-        came.expect("the broker says something in time")
-            .expect("the connection has not ended")
+    async fn next_raw_event(&mut self) -> Event {
+        let result = tokio::time::timeout(WAIT_TIMEOUT, self.events.recv()).await;
+        result
+            .expect("timed out waiting for the broker")
+            .expect("connection is already closed")
     }
 
-    /// Waits until so many messages of QoS 2 are complete. Without its memory, rumqttc fails at the
-    /// PUBREL of a message that it had half.
-    pub(super) async fn complete(&mut self, count: usize) {
-        while self.released < count {
-            match self.any_event().await {
-                Event::Pubrel => self.released += 1,
+    /// Waits until `count` incoming QoS 2 messages have been released. A new rumqttc instance fails
+    /// on a PUBREL whose PUBLISH it has not seen, so call this before reconnecting.
+    pub(super) async fn wait_for_pubrels(&mut self, count: usize) {
+        while self.pubrel_count < count {
+            match self.next_raw_event().await {
+                Event::Pubrel => self.pubrel_count += 1,
                 Event::Message(message) => self.messages.push_back(message),
-                other => panic!("{other:?} in place of a PUBREL"),
+                other => panic!("expected a PUBREL, got {other:?}"),
             }
         }
     }
 
-    /// The next that is not a message.
-    async fn answer(&mut self) -> Event {
+    /// Returns the next event that is not a message, queueing any messages before it.
+    async fn next_response(&mut self) -> Event {
         loop {
-            match self.event().await {
+            match self.next_event().await {
                 Event::Message(message) => self.messages.push_back(message),
-                answer => return answer,
+                response => return response,
             }
         }
     }
@@ -197,75 +203,80 @@ impl Client {
         if let Some(message) = self.messages.pop_front() {
             return message;
         }
-        match self.event().await {
+        match self.next_event().await {
             Event::Message(message) => message,
-            other => panic!("{other:?} in place of a message"),
+            other => panic!("expected a message, got {other:?}"),
         }
     }
 
-    /// The payloads that come before this one, which comes at last.
+    /// Receives until a message with `payload` arrives, and returns the payloads before it.
     pub(super) async fn receive_until(&mut self, payload: &str) -> Vec<String> {
-        let mut before = Vec::new();
+        let mut preceding = Vec::new();
         loop {
             let message = self.receive().await;
             if message.payload == payload {
-                return before;
+                return preceding;
             }
-            before.push(String::from_utf8(message.payload.to_vec()).unwrap());
+            preceding.push(String::from_utf8(message.payload.to_vec()).unwrap());
         }
     }
 
-    /// Returns the reason code: in both versions the granted QoS, or an error.
-    pub(super) async fn subscribe(&mut self, path: &str, qos: u8) -> u8 {
-        self.subscribe_with(Filter::new(path, v5::qos(qos)), None)
+    /// Subscribes and returns the SUBACK reason code: the granted QoS, or an error code.
+    pub(super) async fn subscribe(&mut self, filter: &str, qos: u8) -> u8 {
+        self.subscribe_with(Filter::new(filter, v5::qos(qos)), None)
             .await
     }
 
-    pub(super) async fn subscribe_with(&mut self, filter: Filter, id: Option<usize>) -> u8 {
+    pub(super) async fn subscribe_with(
+        &mut self,
+        filter: Filter,
+        subscription_id: Option<usize>,
+    ) -> u8 {
         match &self.requests {
-            Requests::V3(requests) => {
+            RequestHandle::V3(requests) => {
                 let qos = v3::qos(filter.qos as u8);
                 requests.subscribe(filter.path, qos).await.unwrap();
             }
-            Requests::V5(requests) => {
+            RequestHandle::V5(requests) => {
                 let properties = SubscribeProperties {
-                    id,
+                    id: subscription_id,
                     user_properties: Vec::new(),
                 };
-                let asked = requests.subscribe_many_with_properties([filter], properties);
-                asked.await.unwrap();
+                let enqueued = requests.subscribe_many_with_properties([filter], properties);
+                enqueued.await.unwrap();
             }
         }
-        match self.answer().await {
+        match self.next_response().await {
             Event::Subscribed(codes) => codes[0],
-            other => panic!("{other:?} in place of a SUBACK"),
+            other => panic!("expected a SUBACK, got {other:?}"),
         }
     }
 
-    pub(super) async fn unsubscribe(&mut self, path: &str) -> Vec<u8> {
+    pub(super) async fn unsubscribe(&mut self, filter: &str) -> Vec<u8> {
         match &self.requests {
-            Requests::V3(requests) => requests.unsubscribe(path).await.unwrap(),
-            Requests::V5(requests) => requests.unsubscribe(path).await.unwrap(),
+            RequestHandle::V3(requests) => requests.unsubscribe(filter).await.unwrap(),
+            RequestHandle::V5(requests) => requests.unsubscribe(filter).await.unwrap(),
         }
-        match self.answer().await {
+        match self.next_response().await {
             Event::Unsubscribed(codes) => codes,
-            other => panic!("{other:?} in place of an UNSUBACK"),
+            other => panic!("expected an UNSUBACK, got {other:?}"),
         }
     }
 
-    /// With QoS 1.
+    /// Publishes at QoS 1 and returns the PUBACK reason code.
     pub(super) async fn publish(&mut self, topic: &str, payload: &str) -> u8 {
         let payload = Bytes::copy_from_slice(payload.as_bytes());
         self.publish_with(topic, 1, false, payload, None).await
     }
 
-    /// With QoS 1.
-    pub(super) async fn retain(&mut self, topic: &str, payload: &str) {
+    /// Publishes a retained message at QoS 1.
+    pub(super) async fn publish_retained(&mut self, topic: &str, payload: &str) {
         let payload = Bytes::copy_from_slice(payload.as_bytes());
         self.publish_with(topic, 1, true, payload, None).await;
     }
 
-    /// Returns the reason code of the first answer, once the last has come.
+    /// Publishes, waits for the exchange to complete, and returns the reason code of the PUBACK or
+    /// PUBREC (0 for QoS 0).
     pub(super) async fn publish_with(
         &mut self,
         topic: &str,
@@ -274,21 +285,24 @@ impl Client {
         payload: Bytes,
         properties: Option<PublishProperties>,
     ) -> u8 {
-        self.begin_publish(topic, qos, retain, payload, properties)
+        self.enqueue_publish(topic, qos, retain, payload, properties)
             .await;
-        match (qos, self.answer().await) {
-            (0, Event::Written) => 0,
+        match (qos, self.next_response().await) {
+            (0, Event::Qos0Written) => 0,
             (1, Event::Puback(code)) => code,
             (2, Event::Pubrec(code)) => {
-                let last = self.answer().await;
-                assert!(matches!(last, Event::Pubcomp), "{last:?}");
+                let final_ack = self.next_response().await;
+                assert!(
+                    matches!(final_ack, Event::Pubcomp),
+                    "expected a PUBCOMP, got {final_ack:?}"
+                );
                 code
             }
-            (_, other) => panic!("{other:?} after a PUBLISH with QoS {qos}"),
+            (_, other) => panic!("unexpected {other:?} after a PUBLISH at QoS {qos}"),
         }
     }
 
-    async fn begin_publish(
+    async fn enqueue_publish(
         &self,
         topic: &str,
         qos: u8,
@@ -297,56 +311,60 @@ impl Client {
         properties: Option<PublishProperties>,
     ) {
         match &self.requests {
-            Requests::V3(requests) => {
-                let asked = requests.publish(topic, v3::qos(qos), retain, payload);
-                asked.await.unwrap();
+            RequestHandle::V3(requests) => {
+                let enqueued = requests.publish(topic, v3::qos(qos), retain, payload);
+                enqueued.await.unwrap();
             }
-            Requests::V5(requests) => {
+            RequestHandle::V5(requests) => {
                 let properties = properties.unwrap_or_default();
                 let qos = v5::qos(qos);
-                let asked =
+                let enqueued =
                     requests.publish_with_properties(topic, qos, retain, payload, properties);
-                asked.await.unwrap();
+                enqueued.await.unwrap();
             }
         }
     }
 
-    /// One after the other, without waiting for an acknowledgement between them.
+    /// Publishes all `payloads` back to back, then waits for all acknowledgements.
     pub(super) async fn publish_all(&mut self, topic: &str, payloads: &[String], qos: u8) {
         for payload in payloads {
             let payload = Bytes::copy_from_slice(payload.as_bytes());
-            self.begin_publish(topic, qos, false, payload, None).await;
+            self.enqueue_publish(topic, qos, false, payload, None).await;
         }
-        let mut done = 0;
-        while done < payloads.len() {
-            let answer = self.answer().await;
-            let is_last = match (qos, &answer) {
-                (0, Event::Written) | (1, Event::Puback(0)) | (2, Event::Pubcomp) => true,
+        let mut completed = 0;
+        while completed < payloads.len() {
+            let response = self.next_response().await;
+            let is_final_ack = match (qos, &response) {
+                (0, Event::Qos0Written) | (1, Event::Puback(0)) | (2, Event::Pubcomp) => true,
                 (2, Event::Pubrec(0)) => false,
-                _ => panic!("{answer:?} after a PUBLISH with QoS {qos}"),
+                _ => panic!("unexpected {response:?} after a PUBLISH at QoS {qos}"),
             };
-            done += usize::from(is_last);
+            completed += usize::from(is_final_ack);
         }
     }
 
-    /// Waits for the end that somebody else brings about. Its reason is not to be had:
-    /// rumqttc takes a DISCONNECT that stops at its code for the first part of a longer
-    /// one.
-    pub(super) async fn ended(mut self) {
-        let answer = self.answer().await;
-        assert!(matches!(answer, Event::Ended), "{answer:?}");
+    /// Waits for the broker to close the connection.
+    ///
+    /// The reason code is unavailable: rumqttc treats a DISCONNECT that ends after its reason code
+    /// as an incomplete packet.
+    pub(super) async fn wait_closed(mut self) {
+        let response = self.next_response().await;
+        assert!(
+            matches!(response, Event::Closed),
+            "expected a close, got {response:?}"
+        );
     }
 
     pub(super) async fn disconnect(self) {
         match &self.requests {
-            Requests::V3(requests) => requests.disconnect().await.unwrap(),
-            Requests::V5(requests) => requests.disconnect().await.unwrap(),
+            RequestHandle::V3(requests) => requests.disconnect().await.unwrap(),
+            RequestHandle::V5(requests) => requests.disconnect().await.unwrap(),
         }
-        // The broker closes the connection then.
-        self.ended().await;
+        // The broker closes the connection after a DISCONNECT.
+        self.wait_closed().await;
     }
 
-    /// Ends the connection without a word: no DISCONNECT, no end of TLS and WebSocket.
+    /// Drops the connection without a DISCONNECT or a TLS or WebSocket close.
     pub(super) async fn kill(self) {
         self.driver.abort();
         assert!(self.driver.await.unwrap_err().is_cancelled());
@@ -354,7 +372,7 @@ impl Client {
 }
 
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(60);
-/// More events than any scenario leaves unread.
-const QUEUE: usize = 2_000;
-/// By default rumqttc takes 10 KB.
+/// Larger than the number of events that any scenario leaves unread.
+const EVENT_QUEUE_CAPACITY: usize = 2_000;
+/// Raises rumqttc's default limit of 10 KB.
 pub(super) const MAX_PACKET_BYTES: u32 = 1_000_000;

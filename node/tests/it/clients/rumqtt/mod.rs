@@ -1,4 +1,7 @@
-//! rumqttc, in this process.
+//! Interoperability tests with the rumqttc client library, which runs in the test process.
+//!
+//! `client` is a test client on top of the `v3` and `v5` adapters; `both_versions` and `only_v5`
+//! hold the scenarios.
 
 mod both_versions;
 mod client;
@@ -9,7 +12,7 @@ mod v5;
 use std::path::Path;
 use std::sync::Arc;
 
-use client::Way;
+use client::Connector;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -17,71 +20,72 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::task::JoinSet;
 
 use crate::clients::matrix::{Scenario, Transport, Version};
-use crate::clients::served::Served;
+use crate::clients::shared_cluster::SharedCluster;
 
 #[test]
 fn rumqttc_over_tcp() {
-    check(Transport::Tcp);
+    run_scenarios(Transport::Tcp);
 }
 
 #[test]
 fn rumqttc_over_tls() {
-    check(Transport::Tls);
+    run_scenarios(Transport::Tls);
 }
 
 #[test]
 fn rumqttc_over_websocket() {
-    check(Transport::Ws);
+    run_scenarios(Transport::Ws);
 }
 
 #[test]
 fn rumqttc_over_secure_websocket() {
-    check(Transport::Wss);
+    run_scenarios(Transport::Wss);
 }
 
-fn check(transport: Transport) {
-    let served = Served::shared();
-    let tls = trusting(&served.ca());
+/// Runs every scenario over `transport` in both protocol versions.
+fn run_scenarios(transport: Transport) {
+    let cluster = SharedCluster::get_or_start();
+    let tls = tls_config(&cluster.ca_path());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
     let failed = runtime.block_on(async {
-        // Side by side: some of them wait for time to pass.
-        let mut running = JoinSet::new();
+        // Run the scenarios concurrently, because several of them wait for timers.
+        let mut tasks = JoinSet::new();
         for version in Version::ALL {
-            let way = Way {
+            let connector = Connector {
                 transport,
                 version,
-                ports: served.ports(transport),
+                ports: cluster.ports(transport),
                 tls: Arc::clone(&tls),
             };
-            for scenario in Scenario::all_of(version) {
-                let way = way.clone();
-                running.spawn(async move {
-                    let what = format!(
+            for scenario in Scenario::for_version(version) {
+                let connector = connector.clone();
+                tasks.spawn(async move {
+                    let label = format!(
                         "{} over {} in {}",
                         scenario.name(),
                         transport.name(),
                         version.name()
                     );
-                    let ended = tokio::spawn(run(scenario, way)).await;
-                    let has_failed = ended.is_err();
-                    println!("{} {what}", if has_failed { "FAILED" } else { "ok" });
-                    has_failed.then_some(what)
+                    let result = tokio::spawn(run_scenario(scenario, connector)).await;
+                    let has_failed = result.is_err();
+                    println!("{} {label}", if has_failed { "FAILED" } else { "ok" });
+                    has_failed.then_some(label)
                 });
             }
         }
-        running.join_all().await
+        tasks.join_all().await
     });
     let failed: Vec<_> = failed.into_iter().flatten().collect();
     assert_eq!(failed, Vec::<String>::new());
 }
 
-fn trusting(ca: &Path) -> Arc<ClientConfig> {
+fn tls_config(ca_path: &Path) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots
-        .add(CertificateDer::from_pem_file(ca).unwrap())
+        .add(CertificateDer::from_pem_file(ca_path).unwrap())
         .unwrap();
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
@@ -91,39 +95,41 @@ fn trusting(ca: &Path) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-async fn run(scenario: Scenario, way: Way) {
-    let name = format!(
+async fn run_scenario(scenario: Scenario, connector: Connector) {
+    let prefix = format!(
         "{}-{}-{}",
         scenario.name(),
-        way.transport.name(),
-        way.version.name()
+        connector.transport.name(),
+        connector.version.name()
     );
-    let name = name.as_str();
+    let prefix = prefix.as_str();
     match scenario {
-        Scenario::Qos0 => both_versions::round_trip(&way, name, 0).await,
-        Scenario::Qos1 => both_versions::round_trip(&way, name, 1).await,
-        Scenario::Qos2 => both_versions::round_trip(&way, name, 2).await,
-        Scenario::Burst => both_versions::burst(&way, name).await,
-        Scenario::Retained => both_versions::retained(&way, name).await,
-        Scenario::Will => both_versions::will(&way, name).await,
+        Scenario::Qos0 => both_versions::round_trip(&connector, prefix, 0).await,
+        Scenario::Qos1 => both_versions::round_trip(&connector, prefix, 1).await,
+        Scenario::Qos2 => both_versions::round_trip(&connector, prefix, 2).await,
+        Scenario::Burst => both_versions::burst(&connector, prefix).await,
+        Scenario::Retained => both_versions::retained(&connector, prefix).await,
+        Scenario::Will => both_versions::will(&connector, prefix).await,
         Scenario::NoWillAfterDisconnect => {
-            both_versions::no_will_after_disconnect(&way, name).await;
+            both_versions::no_will_after_disconnect(&connector, prefix).await;
         }
-        Scenario::SessionResume => both_versions::session_resume(&way, name).await,
-        Scenario::SharedSubscription => both_versions::shared_subscription(&way, name).await,
-        Scenario::TakeOver => both_versions::take_over(&way, name).await,
-        Scenario::MessageProperties => only_v5::message_properties(&way, name).await,
-        Scenario::MessageExpiry => only_v5::message_expiry(&way, name).await,
+        Scenario::SessionResume => both_versions::session_resume(&connector, prefix).await,
+        Scenario::SharedSubscription => {
+            both_versions::shared_subscription(&connector, prefix).await;
+        }
+        Scenario::TakeOver => both_versions::take_over(&connector, prefix).await,
+        Scenario::MessageProperties => only_v5::message_properties(&connector, prefix).await,
+        Scenario::MessageExpiry => only_v5::message_expiry(&connector, prefix).await,
         Scenario::SubscriptionIdentifiers => {
-            only_v5::subscription_identifiers(&way, name).await;
+            only_v5::subscription_identifiers(&connector, prefix).await;
         }
-        Scenario::NoLocal => only_v5::no_local(&way, name).await,
-        Scenario::RetainHandling => only_v5::retain_handling(&way, name).await,
-        Scenario::RetainAsPublished => only_v5::retain_as_published(&way, name).await,
-        Scenario::TopicAliasToBroker => only_v5::topic_alias_to_broker(&way, name).await,
-        Scenario::TopicAliasToClient => only_v5::topic_alias_to_client(&way, name).await,
-        Scenario::ReasonCodes => only_v5::reason_codes(&way, name).await,
-        Scenario::WillProperties => only_v5::will_properties(&way, name).await,
-        Scenario::AssignedClientId => only_v5::assigned_client_id(&way).await,
+        Scenario::NoLocal => only_v5::no_local(&connector, prefix).await,
+        Scenario::RetainHandling => only_v5::retain_handling(&connector, prefix).await,
+        Scenario::RetainAsPublished => only_v5::retain_as_published(&connector, prefix).await,
+        Scenario::TopicAliasToBroker => only_v5::topic_alias_to_broker(&connector, prefix).await,
+        Scenario::TopicAliasToClient => only_v5::topic_alias_to_client(&connector, prefix).await,
+        Scenario::ReasonCodes => only_v5::reason_codes(&connector, prefix).await,
+        Scenario::WillProperties => only_v5::will_properties(&connector, prefix).await,
+        Scenario::AssignedClientId => only_v5::assigned_client_id(&connector).await,
     }
 }

@@ -1,4 +1,7 @@
-//! What only MQTT 5.0 has.
+//! Scenarios for MQTT 5.0 features, run with the rumqttc client library.
+//!
+//! Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
+//! that a message is not delivered, they publish an `end` marker and check what precedes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -8,118 +11,148 @@ use rumqttc::v5::mqttbytes::v5::{
     Filter, LastWillProperties, PublishProperties, RetainForwardRule,
 };
 
-use super::both_versions::lasting;
-use super::client::{Asked, Client, Way, Will};
+use super::both_versions::persistent_session;
+use super::client::{Client, ConnectOptions, Connector, Will};
 use super::v5::{NO_MATCHING_SUBSCRIBERS, NO_SUBSCRIPTION_EXISTED, qos};
 
-async fn publish(client: &mut Client, topic: &str, payload: &str, properties: PublishProperties) {
+async fn publish_with_properties(
+    client: &mut Client,
+    topic: &str,
+    payload: &str,
+    properties: PublishProperties,
+) {
     let payload = Bytes::copy_from_slice(payload.as_bytes());
     let published = client.publish_with(topic, 1, false, payload, Some(properties));
     published.await;
 }
 
-pub(super) async fn message_properties(way: &Way, name: &str) {
-    let (question, answer) = (format!("{name}/question"), format!("{name}/answer"));
-    let mut answering = way.connect(&format!("{name}-answering")).await;
-    answering.subscribe(&question, 1).await;
-    let mut asking = way.connect(&format!("{name}-asking")).await;
-    asking.subscribe(&answer, 1).await;
+/// Publish properties are forwarded unchanged in a request/response exchange.
+pub(super) async fn message_properties(connector: &Connector, prefix: &str) {
+    let (request_topic, response_topic) =
+        (format!("{prefix}/request"), format!("{prefix}/response"));
+    let mut responder = connector.connect(&format!("{prefix}-responder")).await;
+    responder.subscribe(&request_topic, 1).await;
+    let mut caller = connector.connect(&format!("{prefix}-caller")).await;
+    caller.subscribe(&response_topic, 1).await;
     let every_byte: Vec<u8> = (0..=255).collect();
-    let pairs = [("a", "1"), ("b", ""), ("a", "2"), ("ключ", "значение")];
-    let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let given = PublishProperties {
+    let user_properties = [("a", "1"), ("b", ""), ("a", "2"), ("ключ", "значение")];
+    let user_properties = user_properties.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let request_properties = PublishProperties {
         payload_format_indicator: Some(1),
-        response_topic: Some(answer.clone()),
+        response_topic: Some(response_topic.clone()),
         correlation_data: Some(every_byte.clone().into()),
-        user_properties: pairs.to_vec(),
+        user_properties: user_properties.to_vec(),
         content_type: Some("text/plain".to_owned()),
         ..PublishProperties::default()
     };
-    publish(&mut asking, &question, "wie spät?", given.clone()).await;
-    let came = answering.receive().await;
-    assert_eq!(came.properties, given);
-    let correlated = PublishProperties {
-        correlation_data: came.properties.correlation_data,
+    publish_with_properties(
+        &mut caller,
+        &request_topic,
+        "wie spät?",
+        request_properties.clone(),
+    )
+    .await;
+    let request = responder.receive().await;
+    assert_eq!(request.properties, request_properties);
+    let response_properties = PublishProperties {
+        correlation_data: request.properties.correlation_data,
         ..PublishProperties::default()
     };
-    let to = came.properties.response_topic.unwrap();
-    publish(&mut answering, &to, "12", correlated.clone()).await;
-    let came = asking.receive().await;
-    assert_eq!((came.topic, came.payload), (answer, "12".into()));
-    assert_eq!(came.properties, correlated);
-    for client in [answering, asking] {
+    let reply_to = request.properties.response_topic.unwrap();
+    publish_with_properties(&mut responder, &reply_to, "12", response_properties.clone()).await;
+    let response = caller.receive().await;
+    assert_eq!(
+        (response.topic, response.payload),
+        (response_topic, "12".into())
+    );
+    assert_eq!(response.properties, response_properties);
+    for client in [responder, caller] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn message_expiry(way: &Way, name: &str) {
-    let (topic, filter) = (format!("{name}/a"), format!("{name}/#"));
-    let expiring = |expiry_s| PublishProperties {
+/// Queued and retained messages are dropped once they expire; a message that has not expired is
+/// delivered with a reduced expiry interval.
+pub(super) async fn message_expiry(connector: &Connector, prefix: &str) {
+    let (topic, filter) = (format!("{prefix}/a"), format!("{prefix}/#"));
+    let with_expiry = |expiry_s| PublishProperties {
         message_expiry_interval: Some(expiry_s),
         ..PublishProperties::default()
     };
-    let mut publisher = way.connect(&format!("{name}-publisher")).await;
-    let id = format!("{name}-away");
+    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
+    let client_id = format!("{prefix}-away");
     let will = Will {
-        topic: format!("{name}-left"),
+        topic: format!("{prefix}-left"),
         retain: false,
         properties: None,
     };
     publisher.subscribe(&will.topic, 1).await;
-    let asked = Asked {
+    let options = ConnectOptions {
         will: Some(will),
-        ..lasting()
+        ..persistent_session()
     };
-    let mut away = way.connect_with(&id, asked).await;
-    away.subscribe(&filter, 1).await;
-    away.kill().await;
-    // What is sent before the broker knows that it left is sent again, however old it is.
+    let mut subscriber = connector.connect_with(&client_id, options).await;
+    subscriber.subscribe(&filter, 1).await;
+    subscriber.kill().await;
+    // Wait for the will. A message sent before the broker notices the disconnect is in flight, and
+    // would be retransmitted even after it has expired.
     publisher.receive().await;
-    publish(&mut publisher, &topic, "brief", expiring(1)).await;
-    publish(&mut publisher, &topic, "long", expiring(500)).await;
-    let retained = format!("{name}/r");
-    let retained = publisher.publish_with(&retained, 1, true, "brief".into(), Some(expiring(1)));
-    retained.await;
+    publish_with_properties(&mut publisher, &topic, "brief", with_expiry(1)).await;
+    publish_with_properties(&mut publisher, &topic, "long", with_expiry(500)).await;
+    let retained_topic = format!("{prefix}/r");
+    let published = publisher.publish_with(
+        &retained_topic,
+        1,
+        true,
+        "brief".into(),
+        Some(with_expiry(1)),
+    );
+    published.await;
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    let mut back = way.connect_with(&id, lasting()).await;
-    let message = back.receive().await;
+    let mut resumed = connector
+        .connect_with(&client_id, persistent_session())
+        .await;
+    let message = resumed.receive().await;
     assert_eq!(message.payload, "long");
-    let left = message.properties.message_expiry_interval.unwrap();
-    assert!((1..=498).contains(&left), "{left}");
-    let mut late = way.connect(&format!("{name}-late")).await;
-    late.subscribe(&filter, 1).await;
+    let remaining_s = message.properties.message_expiry_interval.unwrap();
+    assert!((1..=498).contains(&remaining_s), "{remaining_s}");
+    let mut late_subscriber = connector.connect(&format!("{prefix}-late")).await;
+    late_subscriber.subscribe(&filter, 1).await;
     publisher.publish(&topic, "end").await;
-    for client in [&mut back, &mut late] {
+    for client in [&mut resumed, &mut late_subscriber] {
         assert!(client.receive_until("end").await.is_empty());
     }
-    for client in [publisher, back, late] {
+    for client in [publisher, resumed, late_subscriber] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn subscription_identifiers(way: &Way, name: &str) {
-    const LARGEST: usize = 268_435_455;
-    let mut client = way.connect(name).await;
-    let (a, b) = (format!("{name}/a"), format!("{name}/b"));
-    let all = Filter::new(format!("{name}/#"), qos(0));
-    client.subscribe_with(all, Some(7)).await;
-    let one = Filter::new(a.as_str(), qos(1));
-    client.subscribe_with(one, Some(LARGEST)).await;
-    client.publish(&a, "x").await;
-    let both = client.receive().await;
-    let identifiers = BTreeSet::from_iter(both.properties.subscription_identifiers);
-    assert_eq!(identifiers, BTreeSet::from([7, LARGEST]));
-    assert_eq!(both.qos, 1);
-    client.publish(&b, "x").await;
-    let one = client.receive().await;
-    assert_eq!(one.properties.subscription_identifiers, [7]);
+/// A message carries the identifiers of all the subscriptions that it matches.
+pub(super) async fn subscription_identifiers(connector: &Connector, prefix: &str) {
+    const MAX_SUBSCRIPTION_ID: usize = 268_435_455;
+    let mut client = connector.connect(prefix).await;
+    let (topic_a, topic_b) = (format!("{prefix}/a"), format!("{prefix}/b"));
+    let wildcard_filter = Filter::new(format!("{prefix}/#"), qos(0));
+    client.subscribe_with(wildcard_filter, Some(7)).await;
+    let exact_filter = Filter::new(topic_a.as_str(), qos(1));
+    client
+        .subscribe_with(exact_filter, Some(MAX_SUBSCRIPTION_ID))
+        .await;
+    client.publish(&topic_a, "x").await;
+    let double_match = client.receive().await;
+    let identifiers = BTreeSet::from_iter(double_match.properties.subscription_identifiers);
+    assert_eq!(identifiers, BTreeSet::from([7, MAX_SUBSCRIPTION_ID]));
+    assert_eq!(double_match.qos, 1);
+    client.publish(&topic_b, "x").await;
+    let single_match = client.receive().await;
+    assert_eq!(single_match.properties.subscription_identifiers, [7]);
     client.disconnect().await;
 }
 
-pub(super) async fn no_local(way: &Way, name: &str) {
-    let topic = format!("{name}/a");
-    let mut client = way.connect(name).await;
-    let mut other = way.connect(&format!("{name}-other")).await;
+pub(super) async fn no_local(connector: &Connector, prefix: &str) {
+    let topic = format!("{prefix}/a");
+    let mut client = connector.connect(prefix).await;
+    let mut other = connector.connect(&format!("{prefix}-other")).await;
     let mut filter = Filter::new(topic.as_str(), qos(1));
     filter.nolocal = true;
     assert_eq!(client.subscribe_with(filter, None).await, 1);
@@ -131,11 +164,14 @@ pub(super) async fn no_local(way: &Way, name: &str) {
     }
 }
 
-pub(super) async fn retain_handling(way: &Way, name: &str) {
+/// The Retain Handling option decides whether a SUBSCRIBE delivers retained messages.
+pub(super) async fn retain_handling(connector: &Connector, prefix: &str) {
     use RetainForwardRule::{Never, OnEverySubscribe, OnNewSubscribe};
-    let wildcard = format!("{name}/+");
-    let mut client = way.connect(name).await;
-    client.retain(&format!("{name}/a"), "kept").await;
+    let wildcard = format!("{prefix}/+");
+    let mut client = connector.connect(prefix).await;
+    client
+        .publish_retained(&format!("{prefix}/a"), "kept")
+        .await;
     let steps: [(_, &[&str]); 5] = [
         (Never, &[]),
         (OnNewSubscribe, &[]),
@@ -143,83 +179,86 @@ pub(super) async fn retain_handling(way: &Way, name: &str) {
         (OnEverySubscribe, &["kept"]),
         (OnNewSubscribe, &["kept"]),
     ];
-    for (at, (rule, expected)) in steps.into_iter().enumerate() {
-        if at == 4 {
-            // From here on the subscription is new again.
+    for (step, (rule, expected)) in steps.into_iter().enumerate() {
+        if step == 4 {
+            // Unsubscribe, so that the next SUBSCRIBE creates a new subscription.
             assert_eq!(client.unsubscribe(&wildcard).await, [0]);
         }
         let mut filter = Filter::new(wildcard.as_str(), qos(1));
         filter.retain_forward_rule = rule;
         assert_eq!(client.subscribe_with(filter, None).await, 1);
-        client.publish(&format!("{name}/b"), "end").await;
-        assert_eq!(client.receive_until("end").await, expected, "step {at}");
+        client.publish(&format!("{prefix}/b"), "end").await;
+        assert_eq!(client.receive_until("end").await, expected, "step {step}");
     }
-    client.retain(&format!("{name}/a"), "").await;
+    client.publish_retained(&format!("{prefix}/a"), "").await;
     client.disconnect().await;
 }
 
-pub(super) async fn retain_as_published(way: &Way, name: &str) {
-    let topic = format!("{name}/a");
-    let mut client = way.connect(name).await;
+pub(super) async fn retain_as_published(connector: &Connector, prefix: &str) {
+    let topic = format!("{prefix}/a");
+    let mut client = connector.connect(prefix).await;
     let mut filter = Filter::new(topic.as_str(), qos(1));
     filter.preserve_retain = true;
     client.subscribe_with(filter, None).await;
-    client.retain(&topic, "kept").await;
-    client.publish(&topic, "passing").await;
+    client.publish_retained(&topic, "kept").await;
+    client.publish(&topic, "not retained").await;
     assert!(client.receive().await.retain);
     assert!(!client.receive().await.retain);
-    client.retain(&topic, "").await;
+    client.publish_retained(&topic, "").await;
     client.disconnect().await;
 }
 
-pub(super) async fn topic_alias_to_broker(way: &Way, name: &str) {
-    let mut subscriber = way.connect(&format!("{name}-subscriber")).await;
-    subscriber.subscribe(&format!("{name}/#"), 1).await;
-    let mut publisher = way.connect(&format!("{name}-publisher")).await;
+pub(super) async fn topic_alias_to_broker(connector: &Connector, prefix: &str) {
+    let mut subscriber = connector.connect(&format!("{prefix}-subscriber")).await;
+    subscriber.subscribe(&format!("{prefix}/#"), 1).await;
+    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
     let connack = publisher.connack.as_ref().unwrap();
     assert!(connack.topic_alias_max.unwrap() >= 2);
     let steps = [("a", 1), ("", 1), ("b", 2), ("", 2), ("c", 1), ("", 1)];
     for (level, alias) in steps {
-        let aliased = PublishProperties {
+        let properties = PublishProperties {
             topic_alias: Some(alias),
             ..PublishProperties::default()
         };
         let topic = if level.is_empty() {
             String::new()
         } else {
-            format!("{name}/{level}")
+            format!("{prefix}/{level}")
         };
-        publish(&mut publisher, &topic, "x", aliased).await;
+        publish_with_properties(&mut publisher, &topic, "x", properties).await;
     }
     for level in ["a", "a", "b", "b", "c", "c"] {
-        assert_eq!(subscriber.receive().await.topic, format!("{name}/{level}"));
+        assert_eq!(
+            subscriber.receive().await.topic,
+            format!("{prefix}/{level}")
+        );
     }
     for client in [subscriber, publisher] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn topic_alias_to_client(way: &Way, name: &str) {
-    let asked = Asked {
+pub(super) async fn topic_alias_to_client(connector: &Connector, prefix: &str) {
+    let options = ConnectOptions {
         topic_alias_maximum: Some(2),
-        ..Asked::default()
+        ..ConnectOptions::default()
     };
-    let id = format!("{name}-subscriber");
-    let mut subscriber = way.connect_with(&id, asked).await;
-    subscriber.subscribe(&format!("{name}/#"), 1).await;
-    let mut publisher = way.connect(&format!("{name}-publisher")).await;
-    let topics = ["a", "b", "c", "a", "b", "c"].map(|level| format!("{name}/{level}"));
+    let client_id = format!("{prefix}-subscriber");
+    let mut subscriber = connector.connect_with(&client_id, options).await;
+    subscriber.subscribe(&format!("{prefix}/#"), 1).await;
+    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
+    let topics = ["a", "b", "c", "a", "b", "c"].map(|level| format!("{prefix}/{level}"));
     for topic in &topics {
         publisher.publish(topic, "x").await;
     }
-    // What rumqttc shows of a message is from before it has looked the alias up.
-    let mut known = BTreeMap::new();
+    // rumqttc reports messages before resolving their topic alias, so resolve it here.
+    let mut aliases = BTreeMap::new();
     for topic in &topics {
         let message = subscriber.receive().await;
-        let named = match message.properties.topic_alias {
-            Some(alias) if message.topic.is_empty() => known[&alias],
+        let resolved_topic = match message.properties.topic_alias {
+            Some(alias) if message.topic.is_empty() => aliases[&alias],
             Some(alias) => {
-                assert_eq!(known.insert(alias, topic), None);
+                assert_eq!(aliases.insert(alias, topic), None);
                 topic
             }
             None => topic,
@@ -227,17 +266,17 @@ pub(super) async fn topic_alias_to_client(way: &Way, name: &str) {
         if !message.topic.is_empty() {
             assert_eq!(&message.topic, topic);
         }
-        assert_eq!(named, topic);
+        assert_eq!(resolved_topic, topic);
     }
-    assert!(known.keys().eq([&1, &2]), "{known:?}");
+    assert!(aliases.keys().eq([&1, &2]), "{aliases:?}");
     for client in [subscriber, publisher] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn reason_codes(way: &Way, name: &str) {
-    let topic = format!("{name}/a");
-    let mut client = way.connect(name).await;
+pub(super) async fn reason_codes(connector: &Connector, prefix: &str) {
+    let topic = format!("{prefix}/a");
+    let mut client = connector.connect(prefix).await;
     for qos in [1, 2] {
         let published = client.publish_with(&topic, qos, false, "x".into(), None);
         assert_eq!(published.await, NO_MATCHING_SUBSCRIBERS);
@@ -254,7 +293,7 @@ pub(super) async fn reason_codes(way: &Way, name: &str) {
     client.disconnect().await;
 }
 
-fn mortal(name: &str, number: u8, delay_s: u32) -> Asked {
+fn options_with_delayed_will(prefix: &str, will_number: u8, delay_s: u32) -> ConnectOptions {
     let properties = LastWillProperties {
         delay_interval: Some(delay_s),
         payload_format_indicator: None,
@@ -265,44 +304,51 @@ fn mortal(name: &str, number: u8, delay_s: u32) -> Asked {
         user_properties: vec![("why".to_owned(), "killed".to_owned())],
     };
     let will = Will {
-        topic: format!("{name}/will-{number}"),
+        topic: format!("{prefix}/will-{will_number}"),
         retain: false,
         properties: Some(properties),
     };
-    Asked {
+    ConnectOptions {
         will: Some(will),
-        ..lasting()
+        ..persistent_session()
     }
 }
 
-pub(super) async fn will_properties(way: &Way, name: &str) {
-    let mut witness = way.connect(&format!("{name}-witness")).await;
-    witness.subscribe(&format!("{name}/#"), 1).await;
-    // Whose delay is not over has not died, and comes back to its session.
-    let id = format!("{name}-lucky");
-    let lucky = way.connect_with(&id, mortal(name, 1, 600)).await;
-    lucky.kill().await;
-    let lucky = way.connect_with(&id, mortal(name, 1, 600)).await;
-    assert!(lucky.session_present);
-    let id = format!("{name}-unlucky");
-    let unlucky = way.connect_with(&id, mortal(name, 2, 3)).await;
-    let killed = Instant::now();
-    unlucky.kill().await;
-    let message = witness.receive().await;
-    let waited = killed.elapsed();
-    assert_eq!(message.topic, format!("{name}/will-2"));
+/// A will is published after its delay interval, with its properties.
+pub(super) async fn will_properties(connector: &Connector, prefix: &str) {
+    let mut watcher = connector.connect(&format!("{prefix}-watcher")).await;
+    watcher.subscribe(&format!("{prefix}/#"), 1).await;
+    // A client that resumes its session within the will delay cancels the will.
+    let client_id = format!("{prefix}-resumed");
+    let resumed = connector
+        .connect_with(&client_id, options_with_delayed_will(prefix, 1, 600))
+        .await;
+    resumed.kill().await;
+    let resumed = connector
+        .connect_with(&client_id, options_with_delayed_will(prefix, 1, 600))
+        .await;
+    assert!(resumed.session_present);
+    let client_id = format!("{prefix}-crashed");
+    let crashed = connector
+        .connect_with(&client_id, options_with_delayed_will(prefix, 2, 3))
+        .await;
+    let killed_at = Instant::now();
+    crashed.kill().await;
+    let message = watcher.receive().await;
+    let waited = killed_at.elapsed();
+    assert_eq!(message.topic, format!("{prefix}/will-2"));
     assert_eq!(message.payload, Will::PAYLOAD);
     assert_eq!(message.properties.content_type.unwrap(), "text/plain");
-    let pair = ("why".to_owned(), "killed".to_owned());
-    assert_eq!(message.properties.user_properties, [pair]);
+    let user_property = ("why".to_owned(), "killed".to_owned());
+    assert_eq!(message.properties.user_properties, [user_property]);
     assert!(waited > Duration::from_secs(2), "{waited:?}");
-    for client in [witness, lucky] {
+    for client in [watcher, resumed] {
         client.disconnect().await;
     }
 }
 
-pub(super) async fn assigned_client_id(way: &Way) {
-    let clients = [way.connect("").await, way.connect("").await];
+pub(super) async fn assigned_client_id(connector: &Connector) {
+    let clients = [connector.connect("").await, connector.connect("").await];
     let ids = clients.each_ref().map(|client| {
         let connack = client.connack.as_ref().unwrap();
         connack.assigned_client_identifier.clone().unwrap()

@@ -1,47 +1,54 @@
-//! MQTT 3.1.1 of rumqttc.
+//! Adapts rumqttc's MQTT 3.1.1 API to the version-independent events of the test client.
 
 use rumqttc::{
-    AsyncClient, ConnectReturnCode, Event as Said, EventLoop, LastWill, MqttOptions,
+    AsyncClient, ConnectReturnCode, Event as RawEvent, EventLoop, LastWill, MqttOptions,
     NetworkOptions, Outgoing, Packet, Publish, QoS, SubscribeReasonCode,
 };
 use tokio::sync::mpsc::Sender;
 use tokio::task::JoinHandle;
 
-use super::client::{Asked, Event, KEEP_ALIVE, MAX_PACKET_BYTES, Message, Way, Will};
-use crate::support::wait::PATIENCE;
+use super::client::{
+    ConnectOptions, Connector, Event, KEEP_ALIVE, MAX_PACKET_BYTES, Message, Will,
+};
+use crate::support::wait::WAIT_TIMEOUT;
 
+/// Starts a client and a task that forwards its events to `events`.
 pub(super) fn start(
-    way: &Way,
-    id: &str,
-    asked: &Asked,
+    connector: &Connector,
+    client_id: &str,
+    connect_options: &ConnectOptions,
     events: Sender<Event>,
 ) -> (AsyncClient, JoinHandle<()>) {
-    let mut options = MqttOptions::new(id, way.host(id), way.port(id));
+    let mut options = MqttOptions::new(
+        client_id,
+        connector.host(client_id),
+        connector.port(client_id),
+    );
     options
-        .set_transport(way.carrier())
+        .set_transport(connector.rumqttc_transport())
         .set_keep_alive(KEEP_ALIVE)
         .set_max_packet_size(MAX_PACKET_BYTES as usize, MAX_PACKET_BYTES as usize)
-        .set_clean_session(asked.expiry_s.is_none());
-    if let Some(will) = &asked.will {
+        .set_clean_session(connect_options.session_expiry_s.is_none());
+    if let Some(will) = &connect_options.will {
         let topic = will.topic.as_str();
         let will = LastWill::new(topic, Will::PAYLOAD, QoS::AtLeastOnce, will.retain);
         options.set_last_will(will);
     }
     let (requests, mut event_loop) = AsyncClient::new(options, 10);
-    let mut network = NetworkOptions::new();
-    network.set_connection_timeout(PATIENCE.as_secs());
-    event_loop.set_network_options(network);
-    (requests, tokio::spawn(drive(event_loop, events)))
+    let mut network_options = NetworkOptions::new();
+    network_options.set_connection_timeout(WAIT_TIMEOUT.as_secs());
+    event_loop.set_network_options(network_options);
+    (requests, tokio::spawn(forward_events(event_loop, events)))
 }
 
-async fn drive(mut event_loop: EventLoop, events: Sender<Event>) {
+async fn forward_events(mut event_loop: EventLoop, events: Sender<Event>) {
     loop {
-        // After an error, the next poll would connect anew.
-        let Ok(said) = event_loop.poll().await else {
-            let _ = events.send(Event::Ended).await;
+        // Stop at the first error, because polling again would reconnect.
+        let Ok(raw_event) = event_loop.poll().await else {
+            let _ = events.send(Event::Closed).await;
             return;
         };
-        if let Some(event) = event(said)
+        if let Some(event) = convert_event(raw_event)
             && events.send(event).await.is_err()
         {
             return;
@@ -49,34 +56,35 @@ async fn drive(mut event_loop: EventLoop, events: Sender<Event>) {
     }
 }
 
-fn event(said: Said) -> Option<Event> {
-    Some(match said {
-        Said::Incoming(Packet::ConnAck(connack)) => {
+/// Returns `None` for events that the tests do not need.
+fn convert_event(raw_event: RawEvent) -> Option<Event> {
+    Some(match raw_event {
+        RawEvent::Incoming(Packet::ConnAck(connack)) => {
             assert_eq!(connack.code, ConnectReturnCode::Success);
             Event::Connected {
                 session_present: connack.session_present,
                 properties: None,
             }
         }
-        Said::Incoming(Packet::Publish(publish)) => Event::Message(message(publish)),
-        Said::Incoming(Packet::SubAck(suback)) => {
+        RawEvent::Incoming(Packet::Publish(publish)) => Event::Message(convert_message(publish)),
+        RawEvent::Incoming(Packet::SubAck(suback)) => {
             let codes = suback.return_codes.iter().map(|code| match code {
                 SubscribeReasonCode::Success(qos) => *qos as u8,
                 SubscribeReasonCode::Failure => 0x80,
             });
             Event::Subscribed(codes.collect())
         }
-        Said::Incoming(Packet::UnsubAck(_)) => Event::Unsubscribed(Vec::new()),
-        Said::Incoming(Packet::PubAck(_)) => Event::Puback(0),
-        Said::Incoming(Packet::PubRec(_)) => Event::Pubrec(0),
-        Said::Incoming(Packet::PubComp(_)) => Event::Pubcomp,
-        Said::Incoming(Packet::PubRel(_)) => Event::Pubrel,
-        Said::Outgoing(Outgoing::Publish(0)) => Event::Written,
-        Said::Incoming(_) | Said::Outgoing(_) => return None,
+        RawEvent::Incoming(Packet::UnsubAck(_)) => Event::Unsubscribed(Vec::new()),
+        RawEvent::Incoming(Packet::PubAck(_)) => Event::Puback(0),
+        RawEvent::Incoming(Packet::PubRec(_)) => Event::Pubrec(0),
+        RawEvent::Incoming(Packet::PubComp(_)) => Event::Pubcomp,
+        RawEvent::Incoming(Packet::PubRel(_)) => Event::Pubrel,
+        RawEvent::Outgoing(Outgoing::Publish(0)) => Event::Qos0Written,
+        RawEvent::Incoming(_) | RawEvent::Outgoing(_) => return None,
     })
 }
 
-fn message(publish: Publish) -> Message {
+fn convert_message(publish: Publish) -> Message {
     Message {
         topic: publish.topic,
         payload: publish.payload,
@@ -87,6 +95,6 @@ fn message(publish: Publish) -> Message {
     }
 }
 
-pub(super) fn qos(number: u8) -> QoS {
-    rumqttc::qos(number).unwrap()
+pub(super) fn qos(level: u8) -> QoS {
+    rumqttc::qos(level).unwrap()
 }

@@ -1,4 +1,4 @@
-//! MQTT 5.0 of rumqttc.
+//! Adapts rumqttc's MQTT 5.0 API to the version-independent events of the test client.
 
 use rumqttc::Outgoing;
 use rumqttc::v5::mqttbytes::QoS;
@@ -6,34 +6,41 @@ use rumqttc::v5::mqttbytes::v5::{
     ConnectProperties, ConnectReturnCode, LastWill, Packet, PubAckReason, PubRecReason, Publish,
     SubscribeReasonCode, UnsubAckReason,
 };
-use rumqttc::v5::{AsyncClient, Event as Said, EventLoop, MqttOptions};
+use rumqttc::v5::{AsyncClient, Event as RawEvent, EventLoop, MqttOptions};
 use tokio::sync::mpsc::Sender;
 use tokio::task::JoinHandle;
 
-use super::client::{Asked, Event, KEEP_ALIVE, MAX_PACKET_BYTES, Message, Way, Will};
-use crate::support::wait::PATIENCE;
+use super::client::{
+    ConnectOptions, Connector, Event, KEEP_ALIVE, MAX_PACKET_BYTES, Message, Will,
+};
+use crate::support::wait::WAIT_TIMEOUT;
 
 pub(super) const NO_MATCHING_SUBSCRIBERS: u8 = 0x10;
 pub(super) const NO_SUBSCRIPTION_EXISTED: u8 = 0x11;
 
+/// Starts a client and a task that forwards its events to `events`.
 pub(super) fn start(
-    way: &Way,
-    id: &str,
-    asked: &Asked,
+    connector: &Connector,
+    client_id: &str,
+    connect_options: &ConnectOptions,
     events: Sender<Event>,
 ) -> (AsyncClient, JoinHandle<()>) {
     let mut properties = ConnectProperties::new();
-    properties.session_expiry_interval = asked.expiry_s;
-    properties.topic_alias_max = asked.topic_alias_maximum;
+    properties.session_expiry_interval = connect_options.session_expiry_s;
+    properties.topic_alias_max = connect_options.topic_alias_maximum;
     properties.max_packet_size = Some(MAX_PACKET_BYTES);
-    let mut options = MqttOptions::new(id, way.host(id), way.port(id));
+    let mut options = MqttOptions::new(
+        client_id,
+        connector.host(client_id),
+        connector.port(client_id),
+    );
     options
-        .set_transport(way.carrier())
+        .set_transport(connector.rumqttc_transport())
         .set_keep_alive(KEEP_ALIVE)
-        .set_connection_timeout(PATIENCE.as_secs())
+        .set_connection_timeout(WAIT_TIMEOUT.as_secs())
         .set_connect_properties(properties)
-        .set_clean_start(asked.expiry_s.is_none());
-    if let Some(will) = &asked.will {
+        .set_clean_start(connect_options.session_expiry_s.is_none());
+    if let Some(will) = &connect_options.will {
         options.set_last_will(LastWill::new(
             will.topic.as_str(),
             Will::PAYLOAD,
@@ -43,17 +50,17 @@ pub(super) fn start(
         ));
     }
     let (requests, event_loop) = AsyncClient::new(options, 10);
-    (requests, tokio::spawn(drive(event_loop, events)))
+    (requests, tokio::spawn(forward_events(event_loop, events)))
 }
 
-async fn drive(mut event_loop: EventLoop, events: Sender<Event>) {
+async fn forward_events(mut event_loop: EventLoop, events: Sender<Event>) {
     loop {
-        // After an error, the next poll would connect anew.
-        let Ok(said) = event_loop.poll().await else {
-            let _ = events.send(Event::Ended).await;
+        // Stop at the first error, because polling again would reconnect.
+        let Ok(raw_event) = event_loop.poll().await else {
+            let _ = events.send(Event::Closed).await;
             return;
         };
-        if let Some(event) = event(said)
+        if let Some(event) = convert_event(raw_event)
             && events.send(event).await.is_err()
         {
             return;
@@ -61,49 +68,50 @@ async fn drive(mut event_loop: EventLoop, events: Sender<Event>) {
     }
 }
 
-fn event(said: Said) -> Option<Event> {
-    Some(match said {
-        Said::Incoming(Packet::ConnAck(connack)) => {
+/// Returns `None` for events that the tests do not need.
+fn convert_event(raw_event: RawEvent) -> Option<Event> {
+    Some(match raw_event {
+        RawEvent::Incoming(Packet::ConnAck(connack)) => {
             assert_eq!(connack.code, ConnectReturnCode::Success);
             Event::Connected {
                 session_present: connack.session_present,
                 properties: connack.properties,
             }
         }
-        Said::Incoming(Packet::Publish(publish)) => Event::Message(message(publish)),
-        Said::Incoming(Packet::SubAck(suback)) => {
+        RawEvent::Incoming(Packet::Publish(publish)) => Event::Message(convert_message(publish)),
+        RawEvent::Incoming(Packet::SubAck(suback)) => {
             let codes = suback.return_codes.iter().map(|code| match code {
                 SubscribeReasonCode::Success(qos) => *qos as u8,
-                other => panic!("{other:?}"),
+                other => panic!("unexpected reason code {other:?}"),
             });
             Event::Subscribed(codes.collect())
         }
-        Said::Incoming(Packet::UnsubAck(unsuback)) => {
+        RawEvent::Incoming(Packet::UnsubAck(unsuback)) => {
             let codes = unsuback.reasons.iter().map(|reason| match reason {
                 UnsubAckReason::Success => 0,
                 UnsubAckReason::NoSubscriptionExisted => NO_SUBSCRIPTION_EXISTED,
-                other => panic!("{other:?}"),
+                other => panic!("unexpected reason code {other:?}"),
             });
             Event::Unsubscribed(codes.collect())
         }
-        Said::Incoming(Packet::PubAck(puback)) => Event::Puback(match puback.reason {
+        RawEvent::Incoming(Packet::PubAck(puback)) => Event::Puback(match puback.reason {
             PubAckReason::Success => 0,
             PubAckReason::NoMatchingSubscribers => NO_MATCHING_SUBSCRIBERS,
-            other => panic!("{other:?}"),
+            other => panic!("unexpected reason code {other:?}"),
         }),
-        Said::Incoming(Packet::PubRec(pubrec)) => Event::Pubrec(match pubrec.reason {
+        RawEvent::Incoming(Packet::PubRec(pubrec)) => Event::Pubrec(match pubrec.reason {
             PubRecReason::Success => 0,
             PubRecReason::NoMatchingSubscribers => NO_MATCHING_SUBSCRIBERS,
-            other => panic!("{other:?}"),
+            other => panic!("unexpected reason code {other:?}"),
         }),
-        Said::Incoming(Packet::PubComp(_)) => Event::Pubcomp,
-        Said::Incoming(Packet::PubRel(_)) => Event::Pubrel,
-        Said::Outgoing(Outgoing::Publish(0)) => Event::Written,
-        Said::Incoming(_) | Said::Outgoing(_) => return None,
+        RawEvent::Incoming(Packet::PubComp(_)) => Event::Pubcomp,
+        RawEvent::Incoming(Packet::PubRel(_)) => Event::Pubrel,
+        RawEvent::Outgoing(Outgoing::Publish(0)) => Event::Qos0Written,
+        RawEvent::Incoming(_) | RawEvent::Outgoing(_) => return None,
     })
 }
 
-fn message(publish: Publish) -> Message {
+fn convert_message(publish: Publish) -> Message {
     Message {
         topic: String::from_utf8(publish.topic.to_vec()).unwrap(),
         payload: publish.payload,
@@ -114,6 +122,6 @@ fn message(publish: Publish) -> Message {
     }
 }
 
-pub(super) fn qos(number: u8) -> QoS {
-    rumqttc::v5::mqttbytes::qos(number).unwrap()
+pub(super) fn qos(level: u8) -> QoS {
+    rumqttc::v5::mqttbytes::qos(level).unwrap()
 }

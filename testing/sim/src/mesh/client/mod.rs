@@ -1,50 +1,50 @@
-//! An MQTT client: speaks with one broker after the other, as its plan wants, and tells the
-//! oracle what it did and what it was told.
+//! Simulated MQTT 5 client of the full-cluster simulation. It connects, subscribes and publishes
+//! according to its plan, reconnects after failures, and reports everything it sends and receives
+//! to the oracle for invariant checking.
 //!
-//! ```text
-//! Client ── Dialogue: packet ids, what is unanswered ── Wire: bytes ── a machine's broker
-//!    `── Observation::Client ── oracle
-//! ```
+//! - `session` tracks packet IDs and unacknowledged packets across connections.
+//! - `socket` encodes and decodes packets on a non-blocking socket.
+//! - `behaviour` implements the periodic actions, such as reconnecting and resubscribing.
 
-mod dialogue;
-mod habits;
-mod wire;
+mod behaviour;
+mod session;
+mod socket;
 
 use std::sync::Arc;
 
-use dialogue::Dialogue;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, Publish, PublishProperties};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use wire::Wire;
+use session::ClientSession;
+use socket::PacketSocket;
 
-use crate::mesh::event::{Deed, Leaving, Observation, Publication, Receipt};
+use crate::mesh::event::{ClientEvent, CloseReason, Delivery, Observation, Publication};
 use crate::mesh::machine::Machine;
-use crate::mesh::plan::{ClientPlan, Speech};
+use crate::mesh::plan::{ClientPlan, PublishPlan};
 use crate::mesh::world::World;
 use quorate_checkers::rng::Rng;
 
-/// Messages of QoS 1 and 2 that may wait for their acknowledgements.
-const MOST_FLIGHTS: usize = 8;
-/// A broker that has not let a client in after that is left.
-const PATIENCE_MS: u64 = 12_000;
-/// Numbers of one client's connections, sessions and messages.
-const NUMBERS: u32 = 1_000_000;
+/// Maximum number of unacknowledged QoS 1 and 2 messages.
+const MAX_IN_FLIGHT: usize = 8;
+/// How long to wait for a CONNACK before trying another broker.
+const CONNECT_TIMEOUT_MS: u64 = 12_000;
+/// Size of the ID range from which each client numbers its connections, sessions and messages.
+const IDS_PER_CLIENT: u32 = 1_000_000;
 
-/// Of a message on a connection that was left; no dialogue comes so far.
-const LATE: u16 = 60_001;
+/// Packet ID of the probe sent on replaced connections. Normal traffic never reaches it.
+const PROBE_PACKET_ID: u16 = 60_001;
 
-/// What clients do at a time of the run.
+/// The stage of the run, which determines what clients do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// What their plans want.
+    /// Clients publish and perform their planned behaviour.
     Load,
-    /// They come back if they are sent away, and say nothing.
-    Rest,
-    /// Those who speak say something once more on each of their topics.
-    LastWords,
+    /// Clients receive and reconnect, but publish nothing new.
+    Idle,
+    /// Each publisher sends one last message to each of its topics.
+    FinalPublish,
 }
 
 pub struct Client {
@@ -52,37 +52,38 @@ pub struct Client {
     world: Arc<World>,
     machines: Vec<Arc<Machine>>,
     rng: Rng,
-    link: Option<Link>,
-    /// Connections that it has left open when it went to another node.
-    former: Vec<Link>,
-    dialogue: Dialogue,
-    numbers: u32,
-    enters_at: u64,
-    speaks_at: u64,
-    acts_at: u64,
-    has_said_last: bool,
+    connection: Option<Connection>,
+    /// Connections that the client left open when it connected again. The cluster must close them.
+    old_connections: Vec<Connection>,
+    session: ClientSession,
+    last_id: u32,
+    next_connect_ms: u64,
+    next_publish_ms: u64,
+    next_action_ms: u64,
+    final_publish_sent: bool,
 }
 
-struct Link {
-    wire: Wire,
-    visit: u32,
+struct Connection {
+    socket: PacketSocket,
+    id: u32,
     machine: u64,
-    began: u64,
-    is_in: bool,
+    opened_at_ms: u64,
+    /// Whether a successful CONNACK has arrived.
+    is_established: bool,
 }
 
 impl Client {
     pub fn new(plan: ClientPlan, world: Arc<World>, machines: Vec<Arc<Machine>>) -> Self {
-        let mut rng = Rng::derive(world.plan.seed, &[202, u64::from(plan.number)]);
+        let mut rng = Rng::derive(world.plan.seed, &[202, u64::from(plan.id)]);
         Self {
-            numbers: plan.number * NUMBERS,
-            enters_at: rng.below(200),
-            speaks_at: 0,
-            acts_at: 0,
-            has_said_last: false,
-            link: None,
-            former: Vec::new(),
-            dialogue: Dialogue::default(),
+            last_id: plan.id * IDS_PER_CLIENT,
+            next_connect_ms: rng.below(200),
+            next_publish_ms: 0,
+            next_action_ms: 0,
+            final_publish_sent: false,
+            connection: None,
+            old_connections: Vec::new(),
+            session: ClientSession::default(),
             plan,
             world,
             machines,
@@ -90,78 +91,97 @@ impl Client {
         }
     }
 
-    /// Whether it is connected, has what it wants, and waits for nothing.
+    /// Whether the client has exactly one established connection and awaits no acknowledgement.
     pub fn is_settled(&self) -> bool {
-        let is_in = self.link.as_ref().is_some_and(|link| link.is_in);
-        is_in && self.former.is_empty() && self.dialogue.is_idle()
+        let is_established = self
+            .connection
+            .as_ref()
+            .is_some_and(|connection| connection.is_established);
+        is_established && self.old_connections.is_empty() && self.session.is_idle()
     }
 
-    pub fn has_said_last(&self) -> bool {
-        self.has_said_last && self.is_settled()
+    pub fn is_final_publish_done(&self) -> bool {
+        self.final_publish_sent && self.is_settled()
     }
 
-    /// For whoever wants to know why it has not settled.
-    pub fn tell(&self) -> String {
-        let link = self.link.as_ref();
-        let link = link.map(|link| (link.machine, link.is_in));
+    /// Describes the client's state, to explain why it has not settled.
+    pub fn describe(&self) -> String {
+        let connection = self.connection.as_ref();
+        let connection =
+            connection.map(|connection| (connection.machine, connection.is_established));
         format!(
-            "client {} is at {link:?}, has {} connections more and waits for {:?}",
-            self.plan.number,
-            self.former.len(),
-            self.dialogue
+            "client {}: (machine, established) = {connection:?}, {} old connections, session {:?}",
+            self.plan.id,
+            self.old_connections.len(),
+            self.session
         )
     }
 
-    /// Does all there is to do at that moment.
-    pub fn turn(&mut self, now: u64, stage: Stage) {
-        self.listen_to_former();
-        self.listen(now);
-        match &self.link {
-            None if now >= self.enters_at => self.enter(now),
-            Some(link) if !link.is_in && now >= link.began + PATIENCE_MS => {
-                self.leave(now, Leaving::Broken);
+    /// Processes received packets and performs the actions that are due.
+    pub fn step(&mut self, now_ms: u64, stage: Stage) {
+        self.poll_old_connections();
+        self.poll_connection(now_ms);
+        match &self.connection {
+            None if now_ms >= self.next_connect_ms => self.connect(now_ms),
+            Some(connection)
+                if !connection.is_established
+                    && now_ms >= connection.opened_at_ms + CONNECT_TIMEOUT_MS =>
+            {
+                self.disconnect(now_ms, CloseReason::Abrupt);
             }
-            Some(link) if link.is_in => match stage {
-                Stage::Load => self.live(now),
-                Stage::Rest => {}
-                Stage::LastWords => self.say_last(),
+            Some(connection) if connection.is_established => match stage {
+                Stage::Load => self.generate_load(now_ms),
+                Stage::Idle => {}
+                Stage::FinalPublish => self.publish_final_messages(),
             },
             _ => {}
         }
     }
 
-    fn next_number(&mut self) -> u32 {
-        self.numbers += 1;
-        self.numbers
+    fn next_id(&mut self) -> u32 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    fn observe(&self, deed: Deed) {
-        let client = self.plan.number;
-        self.world.observe(0, Observation::Client { client, deed });
+    fn observe(&self, client_event: ClientEvent) {
+        let client = self.plan.id;
+        self.world.observe(
+            0,
+            Observation::Client {
+                client,
+                client_event,
+            },
+        );
     }
 
-    /// Goes to its home first, and then to anybody.
-    fn enter(&mut self, now: u64) {
-        self.enters_at = now + self.rng.between(50, 400);
-        let home = self.plan.home;
-        let Some(machine) = self.machines.iter().find(|it| it.id == home).cloned() else {
+    /// Connects to the currently preferred machine, or picks another for next time if it is not
+    /// listening.
+    fn connect(&mut self, now_ms: u64) {
+        self.next_connect_ms = now_ms + self.rng.between(50, 400);
+        let preferred = self.plan.machine;
+        let Some(machine) = self
+            .machines
+            .iter()
+            .find(|machine| machine.id == preferred)
+            .cloned()
+        else {
             return;
         };
-        let Some(stream) = machine.knock() else {
-            return self.look_elsewhere();
+        let Some(stream) = machine.connect() else {
+            return self.pick_random_machine();
         };
-        let visit = self.next_number();
-        self.observe(Deed::Knocks {
-            visit,
+        let connection_id = self.next_id();
+        self.observe(ClientEvent::ConnectSent {
+            connection: connection_id,
             machine: machine.id,
         });
-        let mut wire = Wire::new(stream);
-        let id = client_id(self.plan.number);
-        let will = self.plan.has_will.then(|| self.leave_will(visit));
-        let payload = will.as_ref().map(|will| will.message.to_string());
+        let mut socket = PacketSocket::new(stream);
+        let mqtt_client_id = client_id(self.plan.id);
+        let will = self.plan.has_will.then(|| self.create_will(connection_id));
+        let payload = will.as_ref().map(|will| will.message_id.to_string());
         let payload = payload.unwrap_or_default();
-        wire.send(&Packet::Connect(Connect {
-            clean_start: !self.plan.keeps_session,
+        socket.send(&Packet::Connect(Connect {
+            clean_start: !self.plan.is_persistent,
             session_expiry_s: Some(self.session_expiry_s()),
             will: will.as_ref().map(|will| LastWill {
                 topic: &will.topic,
@@ -171,294 +191,326 @@ impl Client {
                 delay_s: 0,
                 properties: PublishProperties::default(),
             }),
-            ..Connect::new(Version::V5, &id)
+            ..Connect::new(Version::V5, &mqtt_client_id)
         }));
-        self.link = Some(Link {
-            wire,
-            visit,
+        self.connection = Some(Connection {
+            socket,
+            id: connection_id,
             machine: machine.id,
-            began: now,
-            is_in: false,
+            opened_at_ms: now_ms,
+            is_established: false,
         });
     }
 
-    fn leave_will(&mut self, visit: u32) -> Publication {
+    fn create_will(&mut self, connection_id: u32) -> Publication {
         let will = Publication {
-            message: self.next_number(),
-            visit,
-            topic: format!("w/{}", self.plan.number),
+            message_id: self.next_id(),
+            connection: connection_id,
+            topic: format!("w/{}", self.plan.id),
             qos: QoS::AtLeastOnce,
             is_retained: false,
             is_will: true,
         };
-        self.observe(Deed::Publishes(will.clone()));
+        self.observe(ClientEvent::Published(will.clone()));
         will
     }
 
-    fn look_elsewhere(&mut self) {
+    fn pick_random_machine(&mut self) {
         let machines = self.machines.iter().map(|machine| machine.id);
         let machines: Vec<u64> = machines.collect();
-        self.plan.home = *self.rng.pick(&machines);
+        self.plan.machine = *self.rng.pick(&machines);
     }
 
-    fn leave(&mut self, now: u64, why: Leaving) {
-        let Some(mut link) = self.link.take() else {
+    fn disconnect(&mut self, now_ms: u64, reason: CloseReason) {
+        let Some(mut connection) = self.connection.take() else {
             return;
         };
-        if why == Leaving::Parted {
-            let goodbye = Disconnect::new(ReasonCode::Success);
-            link.wire.send(&Packet::Disconnect(goodbye));
+        if reason == CloseReason::Graceful {
+            let disconnect = Disconnect::new(ReasonCode::Success);
+            connection.socket.send(&Packet::Disconnect(disconnect));
         }
-        self.observe(Deed::Leaves {
-            visit: link.visit,
-            why,
+        self.observe(ClientEvent::Disconnected {
+            connection: connection.id,
+            reason,
         });
-        self.enters_at = now + self.rng.between(10, 500);
-        // A node that ended it may be gone, or serve nobody.
-        if matches!(why, Leaving::Ended(_)) || !link.is_in || self.rng.percent(30) {
-            self.look_elsewhere();
+        self.next_connect_ms = now_ms + self.rng.between(10, 500);
+        // A node that closed the connection or never answered may be down or unable to serve.
+        if matches!(reason, CloseReason::ByBroker(_))
+            || !connection.is_established
+            || self.rng.percent(30)
+        {
+            self.pick_random_machine();
         }
     }
 
-    fn listen_to_former(&mut self) {
-        for mut link in std::mem::take(&mut self.former) {
-            let is_open = link.wire.read();
+    /// Reports anything that a broker should no longer send on a replaced connection.
+    fn poll_old_connections(&mut self) {
+        for mut connection in std::mem::take(&mut self.old_connections) {
+            let is_open = connection.socket.read();
             let mut reason = None;
-            while let Some(arrived) = link.wire.take() {
-                let packet = arrived.packet();
-                let (visit, what) = (link.visit, packet.name());
+            while let Some(raw_packet) = connection.socket.next_packet() {
+                let packet = raw_packet.decode();
+                let (connection_id, packet_type) = (connection.id, packet.name());
                 match packet {
-                    Packet::Disconnect(goodbye) => reason = Some(goodbye.reason as u8),
-                    Packet::PubAck(answer)
-                        if answer.packet_id.get() == LATE && !is_refusal(answer.reason) =>
+                    Packet::Disconnect(disconnect) => reason = Some(disconnect.reason as u8),
+                    Packet::PubAck(ack)
+                        if ack.packet_id.get() == PROBE_PACKET_ID && !is_error(ack.reason) =>
                     {
-                        self.observe(Deed::ServedLate { visit, what });
+                        self.observe(ClientEvent::ServedOnOldConnection {
+                            connection: connection_id,
+                            packet_type,
+                        });
                     }
-                    // What is not kept for it comes as long as its former node knows no better.
+                    // Only messages from the message log count. Others may keep arriving until the
+                    // old node learns of the takeover.
                     Packet::Publish(publish)
-                        if self.plan.keeps_session && publish.qos != QoS::AtMostOnce =>
+                        if self.plan.is_persistent && publish.qos != QoS::AtMostOnce =>
                     {
-                        self.observe(Deed::ServedLate { visit, what });
+                        self.observe(ClientEvent::ServedOnOldConnection {
+                            connection: connection_id,
+                            packet_type,
+                        });
                     }
                     _ => {}
                 }
             }
             match is_open {
-                true => self.former.push(link),
-                false => self.observe(Deed::Leaves {
-                    visit: link.visit,
-                    why: Leaving::Ended(reason),
+                true => self.old_connections.push(connection),
+                false => self.observe(ClientEvent::Disconnected {
+                    connection: connection.id,
+                    reason: CloseReason::ByBroker(reason),
                 }),
             }
         }
     }
 
-    fn listen(&mut self, now: u64) {
-        let Some(link) = &mut self.link else {
+    fn poll_connection(&mut self, now_ms: u64) {
+        let Some(connection) = &mut self.connection else {
             return;
         };
-        let is_open = link.wire.read();
-        while let Some(link) = &mut self.link
-            && let Some(arrived) = link.wire.take()
+        let is_open = connection.socket.read();
+        while let Some(connection) = &mut self.connection
+            && let Some(raw_packet) = connection.socket.next_packet()
         {
-            self.take(now, &arrived.packet());
+            self.handle_packet(now_ms, &raw_packet.decode());
         }
         if !is_open {
-            self.leave(now, Leaving::Ended(None));
+            self.disconnect(now_ms, CloseReason::ByBroker(None));
         }
     }
 
-    fn take(&mut self, now: u64, packet: &Packet<'_>) {
-        let Some(link) = &mut self.link else {
+    fn handle_packet(&mut self, now_ms: u64, packet: &Packet<'_>) {
+        let Some(connection) = &mut self.connection else {
             return;
         };
-        let wire = &mut link.wire;
+        let socket = &mut connection.socket;
         match packet {
             Packet::ConnAck(connack) if connack.reason == ReasonCode::Success => {
-                self.begin(connack.session_present);
+                self.on_connack(connack.session_present);
             }
             Packet::ConnAck(refusal) => {
-                self.leave(now, Leaving::Ended(Some(refusal.reason as u8)));
+                self.disconnect(now_ms, CloseReason::ByBroker(Some(refusal.reason as u8)));
             }
-            Packet::Disconnect(goodbye) => {
-                self.leave(now, Leaving::Ended(Some(goodbye.reason as u8)));
+            Packet::Disconnect(disconnect) => {
+                self.disconnect(now_ms, CloseReason::ByBroker(Some(disconnect.reason as u8)));
             }
-            Packet::Publish(publish) => self.receive(publish),
-            Packet::PubRel(release) => self.dialogue.complete(wire, release.packet_id),
-            Packet::PubAck(answer) => self.on_answer(answer.packet_id, answer.reason),
-            Packet::PubRec(answer) if is_refusal(answer.reason) => {
-                self.on_answer(answer.packet_id, answer.reason);
+            Packet::Publish(publish) => self.on_publish(publish),
+            Packet::PubRel(pubrel) => self.session.on_pubrel(socket, pubrel.packet_id),
+            Packet::PubAck(ack) => self.on_publish_ack(ack.packet_id, ack.reason),
+            Packet::PubRec(ack) if is_error(ack.reason) => {
+                self.on_publish_ack(ack.packet_id, ack.reason);
             }
-            Packet::PubRec(answer) => {
-                if let Some(message) = self.dialogue.release(wire, answer.packet_id) {
-                    let is_taken = true;
-                    self.observe(Deed::Acknowledged { message, is_taken });
+            Packet::PubRec(ack) => {
+                if let Some(message_id) = self.session.on_pubrec(socket, ack.packet_id) {
+                    let is_accepted = true;
+                    self.observe(ClientEvent::Acknowledged {
+                        message_id,
+                        is_accepted,
+                    });
                 }
             }
-            Packet::PubComp(answer) => {
-                self.dialogue.end_flight(answer.packet_id);
+            Packet::PubComp(ack) => {
+                self.session.finish_publish(ack.packet_id);
             }
             Packet::SubAck(suback) => {
-                let session = self.dialogue.number;
-                let wanted = self.dialogue.subscribed(suback.packet_id);
-                for (wanted, reason) in wanted.into_iter().zip(suback.reasons.iter()) {
-                    match is_refusal(reason) {
-                        true => self.dialogue.subscribe(&mut link.wire, &[wanted]),
+                let session_id = self.session.id;
+                let requested = self.session.on_suback(suback.packet_id);
+                for (subscription, reason) in requested.into_iter().zip(suback.reasons.iter()) {
+                    match is_error(reason) {
+                        true => self
+                            .session
+                            .subscribe(&mut connection.socket, &[subscription]),
                         false => {
-                            let deed = Deed::Subscribed {
-                                session,
-                                filter: wanted.filter,
-                                qos: wanted.qos,
+                            let client_event = ClientEvent::Subscribed {
+                                session: session_id,
+                                filter: subscription.filter,
+                                qos: subscription.qos,
                             };
-                            let client = self.plan.number;
-                            self.world.observe(0, Observation::Client { client, deed });
+                            let client = self.plan.id;
+                            self.world.observe(
+                                0,
+                                Observation::Client {
+                                    client,
+                                    client_event,
+                                },
+                            );
                         }
                     }
                 }
             }
             Packet::UnsubAck(unsuback) => {
-                // It wants it back.
-                let dropped = self.dialogue.unsubscribed(unsuback.packet_id);
-                if let Some(wanted) = dropped {
-                    self.dialogue.subscribe(wire, &[wanted]);
+                // Subscribe to the same filter again.
+                let unsubscribed = self.session.on_unsuback(unsuback.packet_id);
+                if let Some(subscription) = unsubscribed {
+                    self.session.subscribe(socket, &[subscription]);
                 }
             }
-            other => panic!("a broker sent {other:?}"),
+            other => panic!("unexpected packet from the broker: {other:?}"),
         }
     }
 
-    fn begin(&mut self, is_resumed: bool) {
+    fn on_connack(&mut self, is_resumed: bool) {
         if !is_resumed {
-            self.dialogue = Dialogue::new(self.next_number());
+            self.session = ClientSession::new(self.next_id());
         }
-        let Some(link) = &mut self.link else {
+        let Some(connection) = &mut self.connection else {
             return;
         };
-        link.is_in = true;
-        let (visit, session) = (link.visit, self.dialogue.number);
-        let repeated = match is_resumed {
-            true => self.dialogue.resume(&mut link.wire),
+        connection.is_established = true;
+        let (connection_id, session_id) = (connection.id, self.session.id);
+        let retransmitted = match is_resumed {
+            true => self.session.resume(&mut connection.socket),
             false => Vec::new(),
         };
-        if !is_resumed && !self.plan.wanted.is_empty() {
-            self.dialogue.subscribe(&mut link.wire, &self.plan.wanted);
+        if !is_resumed && !self.plan.subscriptions.is_empty() {
+            self.session
+                .subscribe(&mut connection.socket, &self.plan.subscriptions);
         }
         let expiry_s = self.session_expiry_s();
-        self.observe(Deed::Enters {
-            visit,
-            session,
+        self.observe(ClientEvent::Connected {
+            connection: connection_id,
+            session: session_id,
             expiry_s,
         });
-        for message in repeated {
-            self.observe(Deed::Repeats { message });
+        for message_id in retransmitted {
+            self.observe(ClientEvent::Retransmitted { message_id });
         }
-        self.ask_late();
+        self.probe_old_connections();
     }
 
-    /// Asks for something on the connections that it has left, as somebody else would who has
-    /// its id.
-    fn ask_late(&mut self) {
-        let message = self.next_number();
-        for link in &mut self.former {
-            let question = Publication {
-                message,
-                visit: link.visit,
+    /// Publishes a probe on each replaced connection, as a second client with the same client ID
+    /// might. The old node must not accept it.
+    fn probe_old_connections(&mut self) {
+        let message_id = self.next_id();
+        for connection in &mut self.old_connections {
+            let probe = Publication {
+                message_id,
+                connection: connection.id,
                 topic: String::from("late"),
                 qos: QoS::AtLeastOnce,
                 is_retained: false,
                 is_will: false,
             };
-            dialogue::send(&mut link.wire, &question, PacketId::new(LATE), false);
+            session::send_publish(
+                &mut connection.socket,
+                &probe,
+                PacketId::new(PROBE_PACKET_ID),
+                false,
+            );
         }
     }
 
-    fn on_answer(&mut self, id: PacketId, reason: ReasonCode) {
-        if let Some(message) = self.dialogue.end_flight(id) {
-            let is_taken = !is_refusal(reason);
-            self.observe(Deed::Acknowledged { message, is_taken });
+    fn on_publish_ack(&mut self, packet_id: PacketId, reason: ReasonCode) {
+        if let Some(message_id) = self.session.finish_publish(packet_id) {
+            let is_accepted = !is_error(reason);
+            self.observe(ClientEvent::Acknowledged {
+                message_id,
+                is_accepted,
+            });
         }
     }
 
-    fn receive(&mut self, publish: &Publish<'_>) {
-        let Some(link) = &mut self.link else {
+    fn on_publish(&mut self, publish: &Publish<'_>) {
+        let Some(connection) = &mut self.connection else {
             return;
         };
-        if !self.dialogue.take(&mut link.wire, publish) {
+        if !self.session.on_publish(&mut connection.socket, publish) {
             return;
         }
         let text = std::str::from_utf8(publish.payload).unwrap_or_default();
-        let message = text.parse();
-        let message = message.unwrap_or_else(|_| panic!("nobody has published {publish:?}"));
-        let receipt = Receipt {
-            visit: link.visit,
-            session: self.dialogue.number,
-            message,
+        let message_id = text.parse();
+        let message_id =
+            message_id.unwrap_or_else(|_| panic!("payload is not a message ID: {publish:?}"));
+        let delivery = Delivery {
+            connection: connection.id,
+            session: self.session.id,
+            message_id,
             qos: publish.qos,
             is_retained: publish.retain,
             is_duplicate: publish.duplicate,
         };
-        self.observe(Deed::Received(receipt));
+        self.observe(ClientEvent::Received(delivery));
     }
 
-    fn live(&mut self, now: u64) {
-        if let Some(speech) = self.plan.speech.clone()
-            && now >= self.speaks_at
+    fn generate_load(&mut self, now_ms: u64) {
+        if let Some(publishing) = self.plan.publishing.clone()
+            && now_ms >= self.next_publish_ms
         {
-            self.speaks_at = now + self.rng.between(1, 2 * speech.every_ms);
-            if self.dialogue.flights() < MOST_FLIGHTS {
-                let topic = self.rng.pick(&speech.topics).clone();
+            self.next_publish_ms = now_ms + self.rng.between(1, 2 * publishing.interval_ms);
+            if self.session.in_flight_count() < MAX_IN_FLIGHT {
+                let topic = self.rng.pick(&publishing.topics).clone();
                 let qos = *self
                     .rng
                     .pick(&[QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]);
-                self.publish(topic, qos, &speech);
+                self.publish(topic, qos, &publishing);
             }
         }
-        let Some(habit) = self.plan.habit else {
+        let Some(behaviour) = self.plan.behaviour else {
             return;
         };
-        if self.acts_at == 0 {
-            self.acts_at = now + self.rng.between(100, 2 * habit.every_ms());
-        } else if now >= self.acts_at {
-            self.acts_at = now + self.rng.between(100, 2 * habit.every_ms());
-            self.follow(now, habit);
+        if self.next_action_ms == 0 {
+            self.next_action_ms = now_ms + self.rng.between(100, 2 * behaviour.interval_ms());
+        } else if now_ms >= self.next_action_ms {
+            self.next_action_ms = now_ms + self.rng.between(100, 2 * behaviour.interval_ms());
+            self.perform(now_ms, behaviour);
         }
     }
 
-    fn publish(&mut self, topic: String, qos: QoS, speech: &Speech) {
-        let message = self.next_number();
-        let Some(visit) = self.link.as_ref().map(|link| link.visit) else {
+    fn publish(&mut self, topic: String, qos: QoS, publishing: &PublishPlan) {
+        let message_id = self.next_id();
+        let Some(connection_id) = self.connection.as_ref().map(|connection| connection.id) else {
             return;
         };
         let publication = Publication {
-            message,
-            visit,
+            message_id,
+            connection: connection_id,
             topic,
             qos,
-            is_retained: speech.is_retained,
+            is_retained: publishing.is_retained,
             is_will: false,
         };
-        self.observe(Deed::Publishes(publication.clone()));
-        if let Some(link) = &mut self.link {
-            self.dialogue.publish(&mut link.wire, publication);
+        self.observe(ClientEvent::Published(publication.clone()));
+        if let Some(connection) = &mut self.connection {
+            self.session.publish(&mut connection.socket, publication);
         }
     }
 
-    fn say_last(&mut self) {
-        if std::mem::replace(&mut self.has_said_last, true) {
+    fn publish_final_messages(&mut self) {
+        if std::mem::replace(&mut self.final_publish_sent, true) {
             return;
         }
-        if let Some(speech) = self.plan.speech.clone() {
-            for topic in speech.topics.clone() {
-                self.publish(topic, QoS::AtLeastOnce, &speech);
+        if let Some(publishing) = self.plan.publishing.clone() {
+            for topic in publishing.topics.clone() {
+                self.publish(topic, QoS::AtLeastOnce, &publishing);
             }
         }
     }
 }
 
-pub fn client_id(number: u32) -> String {
-    format!("client-{number}")
+pub fn client_id(id: u32) -> String {
+    format!("client-{id}")
 }
 
-const fn is_refusal(reason: ReasonCode) -> bool {
+const fn is_error(reason: ReasonCode) -> bool {
     reason as u8 >= 0x80
 }

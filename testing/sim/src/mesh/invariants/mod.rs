@@ -1,29 +1,36 @@
-//! What must hold in every mesh run, one file each.
+//! Invariants checked in every run of the full-cluster simulation, one per submodule.
+//!
+//! - Delivery: `acked_delivery`, `subscriber_delivery` (both built on `expected_delivery`),
+//!   `no_duplicates`, `ordering`, `shared_delivery`, `will_delivery`, `retained_convergence`.
+//! - Sessions and the message log: `single_owner`, `session_expiry`, `monotonic_cursors`,
+//!   `log_trimming`.
+//! - Cluster state: `view_consistency`, `route_consistency`, `failure_detection`, `clock_skew`,
+//!   `convergence`.
 
-mod acknowledged_arrives;
-mod clocks_harm_nobody;
-mod converges;
-mod cursors_go_on;
-mod in_order;
-mod once;
-mod one_of_a_group;
-mod one_owner;
-mod owed;
-mod retained_converge;
-mod routes_follow_clients;
-mod sessions_last;
-mod space_is_freed;
-mod subscribers_get_all;
-mod the_dead_are_forgotten;
-mod views_are_prefixes;
-mod wills_once;
+mod acked_delivery;
+mod clock_skew;
+mod convergence;
+mod expected_delivery;
+mod failure_detection;
+mod log_trimming;
+mod monotonic_cursors;
+mod no_duplicates;
+mod ordering;
+mod retained_convergence;
+mod route_consistency;
+mod session_expiry;
+mod shared_delivery;
+mod single_owner;
+mod subscriber_delivery;
+mod view_consistency;
+mod will_delivery;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::ops::Range;
 use std::time::Duration;
 
-pub use converges::BOUND;
+pub use convergence::SETTLE_TIMEOUT;
 
 use quorate_model::ids::Timestamp;
 
@@ -31,114 +38,123 @@ use crate::fault::FaultKind;
 use crate::mesh::event::Event;
 use crate::mesh::history::{History, Micros};
 
+/// A property of a run. A check that fails returns a description of the violation.
 pub trait Invariant: Debug + Send {
+    /// The name under which violations are reported.
     fn name(&self) -> &'static str;
 
+    /// Checks one event. `history` already includes it.
     fn observe(&mut self, event: &Event, history: &History) -> Result<(), String> {
         let _ = (event, history);
         Ok(())
     }
 
-    fn conclude(&mut self, history: &History, record: &Record) -> Result<(), String> {
-        let _ = (history, record);
+    /// Checks the completed run.
+    fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        let _ = (history, summary);
         Ok(())
     }
 }
 
-/// After a fault, some things still take longer than they should.
-const AFTERMATH: Micros = 2_000_000;
+/// How long after its end a fault may still delay the cluster.
+const RECOVERY_MARGIN: Micros = 2_000_000;
 
-/// How a run ends.
+/// The faults of a completed run and the final state of its cluster.
 #[derive(Debug, Default)]
-pub struct Record {
-    /// How long after the last fault everything had settled, if it did.
-    pub settled: Option<Duration>,
-    /// What had not.
-    pub unsettled: Vec<String>,
-    /// What the plan did, and when.
+pub struct RunSummary {
+    /// Time from the end of the faults until all nodes and clients had recovered; `None` if they
+    /// did not.
+    pub settle_time: Option<Duration>,
+    /// Descriptions of whatever had not recovered.
+    pub pending_problems: Vec<String>,
+    /// The injected faults and their periods.
     pub faults: Vec<(Range<Micros>, FaultKind)>,
-    /// The machines up to this one are cores.
+    /// Number of cores. They are machines `1..=cores`.
     pub cores: u64,
-    /// When clients were sent to all nodes to see what is retained.
-    pub census: Option<Micros>,
-    /// When it ended, by a clock that nobody has set.
-    pub ended: Timestamp,
-    /// The same by the cluster's own time.
-    pub time: Timestamp,
+    /// When a new client was started for each broker to read back the retained messages.
+    pub retained_check_at: Option<Micros>,
+    /// The true time at the end of the run, unaffected by clock jumps.
+    pub true_time: Timestamp,
+    /// The time in the replicated cluster state at the end of the run.
+    pub cluster_time: Timestamp,
     pub routes: BTreeSet<Route>,
-    /// The clients that it knows.
-    pub owned: BTreeSet<String>,
-    /// Messages by topic.
+    /// The client IDs that have an owner in the cluster state.
+    pub owned_clients: BTreeSet<String>,
+    /// The ID of the retained message of each topic.
     pub retained: BTreeMap<String, u32>,
-    /// What the message log keeps for nobody.
-    pub needless: Vec<String>,
+    /// Descriptions of message log shards that store messages that no session needs.
+    pub untrimmed_shards: Vec<String>,
 }
 
-/// For whom a route is there.
+/// Where a route directs matching messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Holder {
-    /// Clients of the machine.
+pub enum RouteTarget {
+    /// To subscribers connected to the machine.
     Clients,
-    /// Those that read the message log there.
-    Readers,
+    /// To persistent sessions on the machine, which read them from the message log.
+    LogReaders,
+    /// Into the message log.
     Log,
 }
 
-/// As the cluster has it.
+/// A route in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
-    pub holder: Holder,
-    /// 0 for the log.
+    pub target: RouteTarget,
+    /// The owning machine, or 0 for the message log.
     pub machine: u64,
     pub filter: String,
-    /// Whether its node is up, in the life that wanted it.
+    /// Whether the owning node is up and still in the incarnation that added the route.
     pub is_alive: bool,
 }
 
-impl Record {
-    /// When something failed. A clock that is wrong excuses nothing.
-    fn troubles(&self) -> impl Iterator<Item = &Range<Micros>> {
+impl RunSummary {
+    /// The periods of all faults except clock jumps, which never excuse a violation.
+    fn disruptions(&self) -> impl Iterator<Item = &Range<Micros>> {
         let faults = self.faults.iter();
-        let troubles = faults.filter(|(_, kind)| !matches!(kind, FaultKind::ClockJump { .. }));
-        troubles.map(|(when, _)| when)
+        let disruptions = faults.filter(|(_, kind)| !matches!(kind, FaultKind::ClockJump { .. }));
+        disruptions.map(|(period, _)| period)
     }
 
-    fn is_calm(&self, at: Micros) -> bool {
-        let mut troubles = self.troubles();
-        troubles.all(|trouble| !(trouble.start..trouble.end + AFTERMATH).contains(&at))
+    /// Whether `at` lies outside every disruption and its recovery margin.
+    fn is_fault_free_at(&self, at: Micros) -> bool {
+        let mut disruptions = self.disruptions();
+        disruptions.all(|period| !(period.start..period.end + RECOVERY_MARGIN).contains(&at))
     }
 
-    fn is_calm_between(&self, when: Range<Micros>) -> bool {
-        let mut troubles = self.troubles();
-        troubles.all(|trouble| when.end < trouble.start || trouble.end + AFTERMATH < when.start)
+    fn is_fault_free_during(&self, interval: Range<Micros>) -> bool {
+        let mut disruptions = self.disruptions();
+        disruptions.all(|period| {
+            interval.end < period.start || period.end + RECOVERY_MARGIN < interval.start
+        })
     }
 
-    fn stood_still(&self, machine: u64, within: &Range<Micros>) -> bool {
-        self.faults.iter().any(|(when, kind)| {
+    fn was_paused(&self, machine: u64, interval: &Range<Micros>) -> bool {
+        self.faults.iter().any(|(period, kind)| {
             matches!(kind, FaultKind::Pause(paused) if paused.contains(&machine))
-                && when.start < within.end
-                && within.start < when.end
+                && period.start < interval.end
+                && interval.start < period.end
         })
     }
 }
 
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
-        Box::new(views_are_prefixes::ViewsArePrefixes::default()),
-        Box::new(one_owner::OneOwner::default()),
-        Box::new(once::Once::default()),
-        Box::new(in_order::InOrder::default()),
-        Box::new(acknowledged_arrives::AcknowledgedArrives),
-        Box::new(subscribers_get_all::SubscribersGetAll),
-        Box::new(one_of_a_group::OneOfAGroup),
-        Box::new(wills_once::WillsOnce),
-        Box::new(retained_converge::RetainedConverge),
-        Box::new(routes_follow_clients::RoutesFollowClients),
-        Box::new(the_dead_are_forgotten::TheDeadAreForgotten::default()),
-        Box::new(cursors_go_on::CursorsGoOn::default()),
-        Box::new(sessions_last::SessionsLast::default()),
-        Box::new(space_is_freed::SpaceIsFreed),
-        Box::new(clocks_harm_nobody::ClocksHarmNobody),
-        Box::new(converges::Converges),
+        Box::new(view_consistency::ViewConsistency::default()),
+        Box::new(single_owner::SingleOwner::default()),
+        Box::new(no_duplicates::NoDuplicates::default()),
+        Box::new(ordering::MessageOrdering::default()),
+        Box::new(acked_delivery::AckedDelivery),
+        Box::new(subscriber_delivery::SubscriberDelivery),
+        Box::new(shared_delivery::SharedDelivery),
+        Box::new(will_delivery::WillDelivery),
+        Box::new(retained_convergence::RetainedConvergence),
+        Box::new(route_consistency::RouteConsistency),
+        Box::new(failure_detection::FailureDetection::default()),
+        Box::new(monotonic_cursors::MonotonicCursors::default()),
+        Box::new(session_expiry::SessionExpiry::default()),
+        Box::new(log_trimming::LogTrimming),
+        Box::new(clock_skew::ClockSkewTolerance),
+        Box::new(convergence::Convergence),
     ]
 }

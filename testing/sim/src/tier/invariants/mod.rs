@@ -1,64 +1,73 @@
-//! What must hold in every tier run, one file each.
+//! Invariants checked in every run of the core membership simulation, one per submodule.
+//!
+//! - Membership: `single_cluster`, `unique_identity`, `single_use_tokens`, `permanent_removal`,
+//!   `membership_log`.
+//! - Replication: `state_consistency`, `durability`.
+//! - Liveness: `convergence`.
 
-mod converges;
-mod digests_equal;
-mod log_tells_members;
-mod nothing_lost;
-mod one_cluster;
-mod one_name_an_id;
-mod one_node_a_token;
-mod removed_stay_away;
+mod convergence;
+mod durability;
+mod membership_log;
+mod permanent_removal;
+mod single_cluster;
+mod single_use_tokens;
+mod state_consistency;
+mod unique_identity;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::time::Duration;
 
-pub use converges::BOUND;
+pub use convergence::SETTLE_TIMEOUT;
 use quorate_model::ids::ClusterId;
 
 use crate::tier::event::Event;
 
+/// A property of a run. A check that fails returns a description of the violation.
 pub trait Invariant: Debug + Send {
+    /// The name under which violations are reported.
     fn name(&self) -> &'static str;
 
+    /// Checks one event as it happens.
     fn observe(&mut self, event: &Event) -> Result<(), String>;
 
-    fn conclude(&mut self, record: &Record) -> Result<(), String> {
-        let _ = record;
+    /// Checks the completed run.
+    fn check_final(&mut self, summary: &RunSummary) -> Result<(), String> {
+        let _ = summary;
         Ok(())
     }
 }
 
-/// How a run ends.
+/// The final state of a completed run.
 #[derive(Debug)]
-pub struct Record {
-    /// How long after the last fault everything had settled, if it did.
-    pub settled: Option<Duration>,
-    /// What had not.
-    pub unsettled: Vec<String>,
-    pub finals: Vec<Final>,
+pub struct RunSummary {
+    /// Time from the end of the faults until the cluster had converged; `None` if it did not.
+    pub settle_time: Option<Duration>,
+    /// Descriptions of whatever had not converged.
+    pub pending_problems: Vec<String>,
+    pub final_states: Vec<FinalState>,
 }
 
-/// What a member of the target cluster holds at the end.
+/// The final replicated state of one member of the cluster under test.
 #[derive(Debug)]
-pub struct Final {
+pub struct FinalState {
     pub machine: u64,
     pub cluster: ClusterId,
     pub revision: u64,
     pub digest: u128,
-    /// Those of the acknowledged settings that it holds.
-    pub held: BTreeSet<String>,
+    /// The keys of the acknowledged setting writes that are present on this member.
+    pub present_keys: BTreeSet<String>,
 }
 
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
-        Box::new(one_name_an_id::OneNameAnId::default()),
-        Box::new(one_cluster::OneCluster::default()),
-        Box::new(one_node_a_token::OneNodeAToken::default()),
-        Box::new(removed_stay_away::RemovedStayAway::default()),
-        Box::new(log_tells_members::LogTellsMembers::default()),
-        Box::new(digests_equal::DigestsEqual::default()),
-        Box::new(nothing_lost::NothingLost::default()),
-        Box::new(converges::Converges),
+        Box::new(unique_identity::UniqueIdentity::default()),
+        Box::new(single_cluster::SingleCluster::default()),
+        Box::new(single_use_tokens::SingleUseTokens::default()),
+        Box::new(permanent_removal::PermanentRemoval::default()),
+        Box::new(membership_log::MembershipLog::default()),
+        Box::new(state_consistency::StateConsistency::default()),
+        Box::new(durability::Durability::default()),
+        Box::new(convergence::Convergence),
     ]
 }

@@ -1,0 +1,231 @@
+//! The `visibility` scenario: measures how soon a new subscription takes effect across a cluster.
+//! As soon as a subscriber gets its SUBACK, its paired publisher, optionally on another node,
+//! publishes to the new topic. That message must arrive.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::{SubscriptionIds, encode};
+use quorate_mqtt::packet::{Packet, Publish, PublishProperties};
+
+use super::super::fd_limit::raise_fd_limit;
+use super::super::handler::{ClientHandler, CloseCause};
+use super::super::histogram::Histogram;
+use super::super::options::Target;
+use super::super::pool::ConnectionPool;
+use super::super::process::ProcessSet;
+use super::super::report::Report;
+use super::super::subscribe_queue::SubscribeQueue;
+use super::super::traffic::Counters;
+use super::client_group::{POLL_TIMEOUT, Watchdog};
+
+/// Measure the time from SUBSCRIBE to SUBACK and to the first message, which is published on
+/// --publish-port as soon as the SUBACK arrives
+#[derive(Args, Clone, Debug)]
+pub struct Visibility {
+    /// Number of subscriber and publisher pairs; each subscribes to one new filter at a time
+    #[arg(long, default_value_t = 10, value_name = "COUNT")]
+    pub pairs: usize,
+    /// Total number of filters
+    #[arg(long, default_value_t = 5_000, value_name = "COUNT")]
+    pub filters: usize,
+}
+
+/// Subscribers have the indices `0..pairs`; the publisher for subscriber `i` is `pairs + i`.
+struct PairedClients<'a> {
+    target: &'a Target,
+    subscribers: Vec<Subscriber>,
+    connected: usize,
+    /// Subscribers that have their SUBACK and whose message has yet to be published.
+    awaiting_publish: Vec<usize>,
+    suback_latency: Histogram,
+    message_latency: Histogram,
+    counters: Counters,
+}
+
+struct Subscriber {
+    topics: Vec<String>,
+    subscriptions: SubscribeQueue,
+    subscribe_sent_ns: u64,
+}
+
+impl Visibility {
+    pub fn run(&self, target: &Target) -> Result<Report> {
+        ensure!(self.pairs > 0, "--pairs must be at least 1");
+        ensure!(
+            self.filters >= self.pairs,
+            "--filters must be at least --pairs"
+        );
+        raise_fd_limit(2 * self.pairs)?;
+        let mut pool = ConnectionPool::new(target.address()?, target.version())?;
+        pool.set_alternate_target(self.pairs, target.publish_address()?);
+        let mut clients = PairedClients::new(target, self);
+        let mut watchdog = Watchdog::start();
+        for client in 0..2 * self.pairs {
+            pool.open(client)?;
+        }
+        while clients.connected < 2 * self.pairs {
+            pool.turn(&mut clients, Some(POLL_TIMEOUT))?;
+            watchdog.check(clients.connected, &clients.counters)?;
+        }
+        for subscriber in 0..self.pairs {
+            let now_ns = pool.now_ns();
+            if let Some(out) = pool.output_buffer(subscriber) {
+                clients.subscribe_next(subscriber, now_ns, out);
+            }
+        }
+        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
+        let (cpu_before, start) = (broker_cpu_s()?, Instant::now());
+        let mut watchdog = Watchdog::start();
+        while !clients.subscribers.iter().all(Subscriber::is_done) {
+            for subscriber in std::mem::take(&mut clients.awaiting_publish) {
+                if let Some(out) = pool.output_buffer(self.pairs + subscriber) {
+                    clients.publish(subscriber, out);
+                }
+            }
+            pool.turn(&mut clients, Some(POLL_TIMEOUT))?;
+            let done = clients.suback_latency.count() + clients.message_latency.count();
+            watchdog.check(done as usize, &clients.counters)?;
+        }
+        let (cpu_after, seconds) = (broker_cpu_s()?, start.elapsed().as_secs_f64());
+        let filters = clients.message_latency.count();
+        let mut report = Report::new("visibility");
+        report.add_text("mqtt", "MQTT", target.version().to_string());
+        report.add_count("filters", "filters", filters);
+        let rate = filters as f64 / seconds;
+        report.add_number("filters_per_s", "filters per second", rate, 0);
+        report.add_percentile(
+            "suback_p50_us",
+            "SUBACK p50, µs",
+            &clients.suback_latency,
+            500,
+        );
+        report.add_percentile(
+            "suback_p99_us",
+            "SUBACK p99, µs",
+            &clients.suback_latency,
+            990,
+        );
+        report.add_percentile(
+            "message_p50_us",
+            "message p50, µs",
+            &clients.message_latency,
+            500,
+        );
+        report.add_percentile(
+            "message_p99_us",
+            "message p99, µs",
+            &clients.message_latency,
+            990,
+        );
+        if let Some((before, after)) = cpu_before.zip(cpu_after) {
+            let cpu_us = (after - before) / filters as f64 * 1e6;
+            let key = "broker_cpu_us_per_filter";
+            report.add_number(key, "broker CPU time per filter, µs", cpu_us, 1);
+        }
+        Ok(report)
+    }
+}
+
+impl<'a> PairedClients<'a> {
+    fn new(target: &'a Target, scenario: &Visibility) -> Self {
+        let subscribers = (0..scenario.pairs).map(|pair| {
+            let indices = (pair..scenario.filters).step_by(scenario.pairs);
+            let topics = indices.map(|index| format!("quorate-bench/visible/{index}"));
+            let topics: Vec<String> = topics.collect();
+            Subscriber {
+                subscriptions: SubscribeQueue::new(topics.clone(), QoS::AtMostOnce, 1),
+                topics,
+                subscribe_sent_ns: 0,
+            }
+        });
+        Self {
+            target,
+            subscribers: subscribers.collect(),
+            connected: 0,
+            awaiting_publish: Vec::new(),
+            suback_latency: Histogram::default(),
+            message_latency: Histogram::default(),
+            counters: Counters::default(),
+        }
+    }
+
+    /// Sends the subscriber's next SUBSCRIBE, if it has a filter left.
+    fn subscribe_next(&mut self, subscriber: usize, now_ns: u64, out: &mut Vec<u8>) {
+        let subscriber = &mut self.subscribers[subscriber];
+        subscriber.subscribe_sent_ns = now_ns;
+        subscriber
+            .subscriptions
+            .write_next(self.target.version(), out);
+    }
+
+    /// Publishes to the topic that the subscriber was granted most recently.
+    fn publish(&self, subscriber: usize, out: &mut Vec<u8>) {
+        let subscriber = &self.subscribers[subscriber];
+        let publish = Publish {
+            duplicate: false,
+            qos: QoS::AtMostOnce,
+            retain: false,
+            topic: &subscriber.topics[subscriber.subscriptions.granted() - 1],
+            packet_id: None,
+            topic_alias: None,
+            subscription_ids: SubscriptionIds::default(),
+            properties: PublishProperties::default(),
+            payload: b"now",
+        };
+        encode(self.target.version(), &Packet::Publish(publish), out);
+    }
+}
+
+impl Subscriber {
+    /// Whether the message for the last filter has arrived, which clears `topics`.
+    fn is_done(&self) -> bool {
+        self.topics.is_empty()
+    }
+}
+
+impl ClientHandler for PairedClients<'_> {
+    fn on_open(&mut self, client: usize, out: &mut Vec<u8>) {
+        let client_id = format!("quorate-bench-{}-visible-{client}", std::process::id());
+        self.target.write_connect(&client_id, out);
+    }
+
+    fn on_packet(
+        &mut self,
+        client: usize,
+        packet: &Packet<'_>,
+        now_ns: u64,
+        out: &mut Vec<u8>,
+    ) -> Result<(), CloseCause> {
+        match packet {
+            Packet::ConnAck(connack) if connack.reason.is_error() => {
+                return Err(CloseCause::ConnectRefused(connack.reason));
+            }
+            Packet::ConnAck(_) => self.connected += 1,
+            Packet::SubAck(suback) => {
+                let subscriber = &mut self.subscribers[client];
+                subscriber.subscriptions.on_suback(suback)?;
+                self.suback_latency
+                    .record(now_ns - subscriber.subscribe_sent_ns);
+                self.awaiting_publish.push(client);
+            }
+            Packet::Publish(_) => {
+                let subscriber = &mut self.subscribers[client];
+                self.message_latency
+                    .record(now_ns - subscriber.subscribe_sent_ns);
+                match subscriber.subscriptions.is_done() {
+                    true => subscriber.topics.clear(),
+                    false => self.subscribe_next(client, now_ns, out),
+                }
+            }
+            other => return Err(CloseCause::UnexpectedPacket(other.name())),
+        }
+        Ok(())
+    }
+
+    fn on_close(&mut self, client: usize, cause: CloseCause) {
+        self.counters.on_close(client, &cause);
+    }
+}

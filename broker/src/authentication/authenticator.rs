@@ -1,0 +1,130 @@
+//! Decides from a CONNECT packet whether a client is accepted, rejected or needs further checks.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use quorate_mqtt::packet::Connect;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::time::MonotonicTime;
+
+use super::error::UserFileError;
+use super::method::Step;
+use super::methods::Methods;
+use super::password::{check_name, check_password};
+use super::password_queue::{PasswordJob, PasswordQueue, QueueFull};
+use super::password_worker;
+use super::scram::Scram;
+use super::users::Users;
+use crate::config::AuthenticationConfig;
+
+/// The authentication policy and user database, shared by all reactors.
+pub(crate) struct Authenticator {
+    allow_anonymous: bool,
+    /// `None` if no user file is configured.
+    users: Option<Arc<Users>>,
+    methods: Methods,
+    password_queue: Arc<PasswordQueue>,
+}
+
+/// What the reactor must do to authenticate a client.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum AuthDecision<'a> {
+    Accept,
+    Reject(ReasonCode),
+    /// Verify the password. The name and the password are both well formed.
+    Password {
+        name: &'a str,
+        password: &'a [u8],
+    },
+    /// Run the MQTT 5 enhanced authentication method called `name`.
+    Method {
+        name: &'a str,
+        initial_data: &'a [u8],
+    },
+}
+
+impl Authenticator {
+    pub(crate) fn new(config: &AuthenticationConfig) -> Result<Self, UserFileError> {
+        let path = config.scram_users.clone();
+        let users = path.map(Users::load).transpose()?.map(Arc::new);
+        let mut methods = Methods::default();
+        if let Some(users) = &users {
+            methods.add(Scram::new(Arc::clone(users)));
+        }
+        Ok(Self {
+            allow_anonymous: config.allow_anonymous,
+            users,
+            methods,
+            password_queue: Arc::default(),
+        })
+    }
+
+    /// An authentication method takes precedence over a password, which the current methods ignore.
+    /// A client with a verified certificate may omit credentials even if anonymous access is
+    /// disabled.
+    pub(crate) fn decide<'a>(
+        &self,
+        connect: &Connect<'a>,
+        has_verified_cert: bool,
+    ) -> AuthDecision<'a> {
+        if let Some(name) = connect.auth_method {
+            let initial_data = connect.auth_data.unwrap_or_default();
+            return AuthDecision::Method { name, initial_data };
+        }
+        let is_anonymous = connect.user_name.is_none() && connect.password.is_none();
+        // Without a user file, credentials cannot be checked, so such a client counts as anonymous.
+        let may_be_anonymous = self.allow_anonymous || has_verified_cert;
+        if may_be_anonymous && (is_anonymous || self.users.is_none()) {
+            return AuthDecision::Accept;
+        }
+        if is_anonymous {
+            return AuthDecision::Reject(ReasonCode::NotAuthorized);
+        }
+        match (connect.user_name, connect.password) {
+            (Some(name), Some(password)) if self.could_match_user(name, password) => {
+                AuthDecision::Password { name, password }
+            }
+            _ => AuthDecision::Reject(ReasonCode::BadUserNameOrPassword),
+        }
+    }
+
+    /// Cheap check that rules out credentials that no user can have.
+    fn could_match_user(&self, name: &str, password: &[u8]) -> bool {
+        self.users.is_some() && check_name(name).is_ok() && check_password(password).is_ok()
+    }
+
+    /// Runs the first step of an enhanced authentication method.
+    pub(crate) fn begin_exchange(&self, method: &str, initial_data: &[u8], nonce: &str) -> Step {
+        self.methods.begin(method, initial_data, nonce)
+    }
+
+    pub(crate) fn queue_password_check(&self, job: PasswordJob) -> Result<(), QueueFull> {
+        self.password_queue.push(job)
+    }
+
+    /// Starts the thread that verifies passwords. Returns `None` if no user file is configured.
+    pub(crate) fn spawn_password_worker(
+        &self,
+        now: impl Fn() -> MonotonicTime + Send + 'static,
+    ) -> io::Result<Option<JoinHandle<()>>> {
+        let Some(users) = self.users.clone() else {
+            return Ok(None);
+        };
+        password_worker::spawn(Arc::clone(&self.password_queue), users, now).map(Some)
+    }
+
+    /// Drops queued password checks and stops the password worker thread.
+    pub(crate) fn close(&self) {
+        self.password_queue.close();
+    }
+
+    /// Reloads the user file and returns the number of users.
+    pub(crate) fn reload_users(&self) -> Result<usize, UserFileError> {
+        self.users.as_ref().map_or(Ok(0), |users| users.reload())
+    }
+}
+
+#[cfg(test)]
+#[path = "authenticator_tests.rs"]
+mod tests;

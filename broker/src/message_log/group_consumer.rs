@@ -1,0 +1,360 @@
+//! Consumes one shard of the message log for the local members of a shared subscription (a
+//! *group*).
+//!
+//! The *dispatcher* on the shard's leader assigns messages to nodes. This node leases each assigned
+//! message to a member, which either acks it or returns it by dropping the lease. The next fetch
+//! reports the acks and asks for more. Acks are remembered until the cluster has committed them, so
+//! that they can be repeated to a new dispatcher.
+//!
+//! ```text
+//! fetch ──> dispatcher ──> assignment: each message leased to a member
+//!   ^                                       |
+//!   `── capacity ── acked or returned <─────'
+//! ```
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_model::ids::{Offset, Revision};
+use quorate_model::message_log::{Assignment, GroupFetch};
+use quorate_model::routing::affinity::Affinity;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::session::{AckLedger, DeliveryLease};
+
+/// The normal limit on messages leased to local members at a time.
+const MAX_WINDOW: usize = 1_024;
+/// While some member is ready, a fetch asks for at least this many messages, or an eighth of those
+/// leased, even if the window is full.
+const MIN_IDLE_FETCH: usize = 32;
+/// The hard limit on leased messages.
+const MAX_LEASED: usize = 8 * MAX_WINDOW;
+/// Once this many acks are uncommitted, some member is holding an old message for too long. The
+/// message is recalled, so that another member, possibly a local one, can get it.
+const RECALL_THRESHOLD: usize = 250_000;
+
+/// Whether the group's members on this node can take messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberStatus {
+    /// No member is connected.
+    Offline,
+    /// Every connected member has messages queued.
+    Busy,
+    /// At least one connected member has an empty queue.
+    Ready,
+}
+
+#[derive(Debug)]
+pub(crate) struct GroupConsumer {
+    /// The dispatcher that responded last; 0 if unknown.
+    dispatcher_id: u64,
+    is_fetching: bool,
+    leased: BTreeSet<Offset>,
+    /// Acked messages that the cluster may not have committed yet.
+    acked: BTreeSet<Offset>,
+    /// The part of `acked` that has not been sent to the dispatcher.
+    unreported_acks: Vec<Offset>,
+    /// Forces a fetch even without capacity or new acks, for example to report returned messages.
+    needs_report: bool,
+    /// The size of `acked` that triggers the next recall.
+    recall_at: usize,
+    /// The current limit on leased messages. Halved when members return messages, doubled when they
+    /// only ack.
+    window: usize,
+    ledger: Arc<AckLedger>,
+}
+
+impl Default for GroupConsumer {
+    fn default() -> Self {
+        Self {
+            dispatcher_id: 0,
+            is_fetching: false,
+            leased: BTreeSet::new(),
+            acked: BTreeSet::new(),
+            unreported_acks: Vec::new(),
+            needs_report: false,
+            recall_at: RECALL_THRESHOLD,
+            window: MAX_WINDOW,
+            ledger: Arc::default(),
+        }
+    }
+}
+
+impl GroupConsumer {
+    /// Collects the messages that members have acked or returned. Returns whether any were
+    /// returned, which suggests that no local member has room for them.
+    pub(crate) fn collect_outcomes(&mut self) -> bool {
+        let outcomes = self.ledger.take_outcomes();
+        if !outcomes.returned.is_empty() {
+            self.window = (self.window / 2).max(1);
+        } else if !outcomes.acked.is_empty() {
+            self.window = (self.window * 2).min(MAX_WINDOW);
+        }
+        for offset in outcomes.acked {
+            self.leased.remove(&offset);
+            self.acked.insert(offset);
+            self.unreported_acks.push(offset);
+        }
+        let any_returned = !outcomes.returned.is_empty();
+        for offset in outcomes.returned {
+            self.leased.remove(&offset);
+        }
+        self.needs_report |= any_returned;
+        self.recall_stuck_messages();
+        any_returned
+    }
+
+    /// If too many acks are uncommitted, gives up the leased messages older than the median ack.
+    fn recall_stuck_messages(&mut self) {
+        if self.acked.len() < self.recall_at {
+            return;
+        }
+        self.recall_at += RECALL_THRESHOLD;
+        if let Some(median) = self.acked.iter().nth(self.acked.len() / 2).copied() {
+            self.leased = self.leased.split_off(&median);
+            self.needs_report = true;
+        }
+    }
+
+    /// Returns the fetch to send now, unless one is in flight or there is nothing to request or
+    /// report.
+    pub(crate) fn next_fetch(
+        &mut self,
+        shard: u8,
+        group: &TopicFilter,
+        min_revision: Revision,
+        members: MemberStatus,
+        affinity: Option<Affinity>,
+    ) -> Option<GroupFetch> {
+        let capacity = self.window.saturating_sub(self.leased.len());
+        let capacity = match members {
+            MemberStatus::Offline => 0,
+            // Let other nodes have the returned messages first.
+            MemberStatus::Busy if self.needs_report && self.window < MAX_WINDOW => 0,
+            // One member may be holding the whole window while another could take a message.
+            MemberStatus::Busy if self.leased.len() < MAX_WINDOW => capacity.max(1),
+            MemberStatus::Busy => 0,
+            MemberStatus::Ready if self.leased.len() < MAX_LEASED => {
+                capacity.max(MIN_IDLE_FETCH).max(self.leased.len() / 8)
+            }
+            MemberStatus::Ready => 0,
+        };
+        let has_updates = !self.unreported_acks.is_empty() || self.needs_report;
+        if self.is_fetching || capacity == 0 && !has_updates {
+            return None;
+        }
+        self.is_fetching = true;
+        self.needs_report = false;
+        Some(GroupFetch {
+            shard,
+            group: group.clone(),
+            min_revision,
+            leader_term: self.dispatcher_id,
+            acked: std::mem::take(&mut self.unreported_acks),
+            in_flight: self.leased.iter().copied().collect(),
+            capacity: capacity as u32,
+            affinity: affinity.filter(|_| members != MemberStatus::Offline),
+            sequence: 0,
+        })
+    }
+
+    /// Handles the response to a fetch; `None` if the fetch failed.
+    pub(crate) fn on_response(&mut self, assignment: Option<&Assignment>) {
+        self.is_fetching = false;
+        let Some(assignment) = assignment else {
+            // The dispatcher may not have received the acks.
+            return self.resend_acks(0);
+        };
+        self.acked = self.acked.split_off(&assignment.committed);
+        if self.acked.len() < RECALL_THRESHOLD {
+            self.recall_at = RECALL_THRESHOLD;
+        }
+        if assignment.leader_term != self.dispatcher_id {
+            self.resend_acks(assignment.leader_term);
+        }
+    }
+
+    /// Discards all state. Used when the log stores nothing for the group, so there is nothing to
+    /// report.
+    pub(crate) fn reset(&mut self) {
+        *self = Self::default();
+    }
+
+    fn resend_acks(&mut self, dispatcher_id: u64) {
+        self.dispatcher_id = dispatcher_id;
+        self.unreported_acks = self.acked.iter().copied().collect();
+        self.needs_report = true;
+    }
+
+    /// Creates the delivery lease for an assigned message. Returns `None` if it is already leased
+    /// or acked.
+    pub(crate) fn lease(
+        &mut self,
+        offset: Offset,
+        is_redelivery: bool,
+    ) -> Option<Arc<DeliveryLease>> {
+        if self.acked.contains(&offset) {
+            self.unreported_acks.push(offset);
+            return None;
+        }
+        let is_new = self.leased.insert(offset);
+        is_new.then(|| self.ledger.new_lease(offset, is_redelivery))
+    }
+
+    /// Forces a fetch if any acks are uncommitted, to learn whether they have been committed since.
+    pub(crate) fn poll_commit_progress(&mut self) {
+        self.needs_report |= !self.acked.is_empty();
+    }
+
+    /// Returns whether nothing is left to report, even to a new dispatcher.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_empty = self.leased.is_empty() && self.acked.is_empty();
+        !self.is_fetching && is_empty && !self.needs_report
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::message_log::MessageBatch;
+
+    use super::*;
+
+    fn offset(offset: u64) -> Offset {
+        Offset::new(offset)
+    }
+
+    /// Returns the next fetch as (dispatcher ID, acked offsets, leased offsets, capacity).
+    fn fetch(
+        consumer: &mut GroupConsumer,
+        members: MemberStatus,
+    ) -> Option<(u64, Vec<u64>, Vec<u64>, u32)> {
+        let group = TopicFilter::new("$share/g/t").unwrap();
+        let request = consumer.next_fetch(0, &group, Revision::default(), members, None)?;
+        let to_u64s = |offsets: Vec<Offset>| offsets.into_iter().map(Offset::get).collect();
+        let (acked, leased) = (to_u64s(request.acked), to_u64s(request.in_flight));
+        Some((request.leader_term, acked, leased, request.capacity))
+    }
+
+    fn respond(consumer: &mut GroupConsumer, dispatcher_id: u64, committed: u64) {
+        consumer.on_response(Some(&Assignment {
+            leader_term: dispatcher_id,
+            committed: offset(committed),
+            is_redelivery: false,
+            batch: MessageBatch::empty(offset(committed)),
+        }));
+    }
+
+    #[test]
+    fn fetch_reports_acked_and_leased_messages() {
+        let mut consumer = GroupConsumer::default();
+        assert_eq!(
+            fetch(&mut consumer, MemberStatus::Busy),
+            Some((0, vec![], vec![], 1_024))
+        );
+        assert_eq!(fetch(&mut consumer, MemberStatus::Busy), None);
+        respond(&mut consumer, 1, 0);
+        let leases: Vec<_> = (0..3).map(|n| consumer.lease(offset(n), false)).collect();
+        assert!(consumer.lease(offset(1), false).is_none());
+        let [first, second, third] = leases.try_into().unwrap();
+        first.unwrap().ack();
+        drop(second);
+        assert!(consumer.collect_outcomes());
+        assert_eq!(
+            fetch(&mut consumer, MemberStatus::Busy),
+            Some((1, vec![0], vec![2], 0))
+        );
+        respond(&mut consumer, 1, 0);
+        assert_eq!(
+            fetch(&mut consumer, MemberStatus::Busy),
+            Some((1, vec![], vec![2], 511))
+        );
+        third.unwrap().ack();
+        assert!(!consumer.collect_outcomes());
+        respond(&mut consumer, 1, 0);
+        // A new dispatcher is sent all uncommitted acks again.
+        assert_eq!(
+            fetch(&mut consumer, MemberStatus::Offline),
+            Some((1, vec![2], vec![], 0))
+        );
+        respond(&mut consumer, 2, 1);
+        assert_eq!(
+            fetch(&mut consumer, MemberStatus::Offline),
+            Some((2, vec![2], vec![], 0))
+        );
+        respond(&mut consumer, 2, 3);
+        assert_eq!(fetch(&mut consumer, MemberStatus::Offline), None);
+        assert!(consumer.is_idle());
+    }
+
+    /// A member that never acks must not starve the others.
+    #[test]
+    fn ready_member_gets_messages_despite_full_window() {
+        let mut consumer = GroupConsumer::default();
+        let leases: Vec<_> = (0..1_024)
+            .map(|n| consumer.lease(offset(n), false))
+            .collect();
+        assert_eq!(fetch(&mut consumer, MemberStatus::Busy), None);
+        let (_, _, leased, capacity) = fetch(&mut consumer, MemberStatus::Ready).unwrap();
+        assert_eq!((leased.len(), capacity), (leases.len(), 128));
+    }
+
+    /// With a strategy that ties messages to members, other members may still have room for theirs.
+    #[test]
+    fn stuck_message_does_not_stall_a_shrunken_window() {
+        let mut consumer = GroupConsumer::default();
+        let _stuck = consumer.lease(offset(0), false);
+        for n in 1..=20 {
+            drop(consumer.lease(offset(n), false));
+            assert!(consumer.collect_outcomes());
+        }
+        // The first fetch asks for nothing, so that other nodes get the returned messages first.
+        for capacity in [0, 1] {
+            let request = fetch(&mut consumer, MemberStatus::Busy);
+            assert_eq!(request, Some((0, vec![], vec![0], capacity)));
+            respond(&mut consumer, 0, 0);
+        }
+    }
+
+    #[test]
+    fn stuck_message_is_recalled_for_redelivery() {
+        let mut consumer = GroupConsumer::default();
+        respond(&mut consumer, 1, 0);
+        let stuck = consumer.lease(offset(0), false).unwrap();
+        let threshold = RECALL_THRESHOLD as u64;
+        for n in 1..=threshold {
+            consumer.lease(offset(n), false).unwrap().ack();
+        }
+        let last = consumer.lease(offset(threshold + 1), false);
+        assert!(!consumer.collect_outcomes());
+        assert_eq!(
+            fetch(&mut consumer, MemberStatus::Busy).unwrap().2,
+            [threshold + 1]
+        );
+        respond(&mut consumer, 1, 0);
+        let redelivered = consumer.lease(offset(0), true);
+        assert!(redelivered.is_some() && !consumer.collect_outcomes());
+        // An ack on either lease acks the message.
+        stuck.ack();
+        drop((stuck, last));
+        consumer.collect_outcomes();
+        assert_eq!(fetch(&mut consumer, MemberStatus::Busy).unwrap().1, [0]);
+    }
+
+    #[test]
+    fn acks_are_resent_after_failed_fetch() {
+        let mut consumer = GroupConsumer::default();
+        respond(&mut consumer, 1, 0);
+        consumer.lease(offset(4), false).unwrap().ack();
+        consumer.collect_outcomes();
+        assert_eq!(fetch(&mut consumer, MemberStatus::Busy).unwrap().1, [4]);
+        consumer.on_response(None);
+        assert_eq!(
+            fetch(&mut consumer, MemberStatus::Offline),
+            Some((0, vec![4], vec![], 0))
+        );
+        respond(&mut consumer, 1, 0);
+        assert_eq!(
+            fetch(&mut consumer, MemberStatus::Busy),
+            Some((1, vec![4], vec![], 1_024))
+        );
+    }
+}

@@ -1,0 +1,103 @@
+//! Limits the total memory used by partially received MQTT packets.
+//!
+//! The size of each packet is limited, but very many connections may each send part of one. So all
+//! reactors (broker threads) share a budget, and a reactor that finds it exceeded closes its own
+//! connection with the largest buffer. Connections that have not completed CONNECT are
+//! unauthenticated and have a separate budget; a legitimate one buffers little, and only briefly.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The budget for connections that have not completed CONNECT: enough for 100,000 clients that
+/// reconnect at once and all stall in the middle of their CONNECT.
+pub(crate) const PRE_CONNECT_LIMIT_BYTES: usize = 64 * 1024 * 1024;
+
+/// A connection's index in its reactor's table.
+type ConnectionIndex = u32;
+
+/// One reactor's share of a budget.
+#[derive(Debug)]
+pub(crate) struct PartialPacketBudget {
+    limit: usize,
+    /// Bytes buffered on all reactors.
+    total_bytes: Arc<AtomicUsize>,
+    /// Bytes buffered on this reactor.
+    local_bytes: usize,
+    by_bytes: BTreeSet<(usize, ConnectionIndex)>,
+    by_connection: HashMap<ConnectionIndex, usize>,
+}
+
+impl PartialPacketBudget {
+    pub(crate) fn new(limit: usize, total_bytes: Arc<AtomicUsize>) -> Self {
+        Self {
+            limit,
+            total_bytes,
+            local_bytes: 0,
+            by_bytes: BTreeSet::new(),
+            by_connection: HashMap::new(),
+        }
+    }
+
+    /// Sets the number of bytes buffered for a connection. Pass 0 when it closes.
+    pub(crate) fn set(&mut self, connection: ConnectionIndex, bytes: usize) {
+        let previous = match bytes {
+            0 if self.local_bytes == 0 => return,
+            0 => self.by_connection.remove(&connection),
+            bytes => self.by_connection.insert(connection, bytes),
+        };
+        if let Some(previous) = previous {
+            self.by_bytes.remove(&(previous, connection));
+            self.local_bytes -= previous;
+            self.total_bytes.fetch_sub(previous, Ordering::Relaxed);
+        }
+        if bytes > 0 {
+            self.by_bytes.insert((bytes, connection));
+            self.local_bytes += bytes;
+            self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the local connection with the largest buffer, if the total exceeds the limit.
+    pub(crate) fn largest_above_limit(&self) -> Option<ConnectionIndex> {
+        let (_, connection) = self.by_bytes.last()?;
+        (self.total_bytes.load(Ordering::Relaxed) > self.limit).then_some(*connection)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn largest_buffer_is_evicted_above_limit() {
+        let total_bytes = Arc::new(AtomicUsize::new(0));
+        let new_budget = || PartialPacketBudget::new(100, Arc::clone(&total_bytes));
+        let (mut reactor_a, mut reactor_b) = (new_budget(), new_budget());
+        reactor_a.set(1, 60);
+        reactor_a.set(2, 40);
+        assert_eq!(reactor_a.largest_above_limit(), None);
+        reactor_a.set(3, 1);
+        assert_eq!(reactor_a.largest_above_limit(), Some(1));
+        reactor_a.set(2, 70);
+        assert_eq!(reactor_a.largest_above_limit(), Some(2));
+        reactor_a.set(2, 0);
+        assert_eq!(reactor_a.largest_above_limit(), None);
+        reactor_b.set(1, 50);
+        assert_eq!(reactor_b.largest_above_limit(), Some(1));
+        assert_eq!(reactor_a.largest_above_limit(), Some(1));
+        reactor_b.set(1, 0);
+        assert_eq!(reactor_a.largest_above_limit(), None);
+        reactor_a.set(7, 0);
+        reactor_a.set(1, 0);
+        reactor_a.set(3, 0);
+        assert_eq!(
+            (
+                reactor_a.local_bytes,
+                reactor_a.by_bytes.len(),
+                reactor_a.by_connection.len()
+            ),
+            (0, 0, 0)
+        );
+    }
+}

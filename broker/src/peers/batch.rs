@@ -1,0 +1,454 @@
+//! The wire format for forwarding messages between brokers. It is encoded by hand because every
+//! forwarded message passes through it.
+//!
+//! A *link* is the ordered channel from one node to another; it has one *lane* per sending thread,
+//! and batches are numbered per lane.
+//!
+//! ```text
+//! open     0 | link ID: 8 | incarnation: 8
+//! batch    1 | lane: 1 | seq: 8 | message*
+//! acks     2 | link ID: 8 | (lane: 1 | seq: 8)*
+//!
+//! message  flags: 1 | topic: 2+n | properties: 4+n | payload: 4+n
+//!          | milliseconds to expiry: 8, if it expires
+//!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8 (0 for none), if it has groups
+//! ```
+//!
+//! Sizes are in bytes. Integers are little-endian, and strings and byte arrays are length-prefixed.
+//! A *group* is a shared subscription that the receiver is to deliver the message to.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+use quorate_model::ids::Incarnation;
+use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientHash;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::time::MonotonicTime;
+use thiserror::Error;
+
+const KIND_OPEN: u8 = 0;
+const KIND_BATCH: u8 = 1;
+const KIND_ACKS: u8 = 2;
+pub(super) const HEADER_BYTES: usize = 10;
+const SEQ_OFFSET: usize = 2;
+
+const QOS_MASK: u8 = 0b0011;
+const FLAG_RETAIN: u8 = 0b0100;
+const FLAG_EXPIRES: u8 = 0b1000;
+const FLAG_HAS_GROUPS: u8 = 0b1_0000;
+/// The top three flag bits count how often the message was passed on by a node that no longer had a
+/// member of its group.
+const HOPS_SHIFT: u32 = 5;
+pub(crate) const MAX_HOPS: u8 = 0b111;
+
+/// A decoded frame from another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Frame {
+    /// The first frame on a stream: starts a link, or resumes it after a lost connection.
+    Open {
+        link_id: u64,
+        /// The incarnation (restart counter) of the receiving node that the link is meant for.
+        incarnation: Incarnation,
+    },
+    Batch {
+        lane: u8,
+        seq: u64,
+        /// Encoded messages; decode them with [`read_messages`].
+        messages: Bytes,
+    },
+    Acks(BatchAcks),
+}
+
+/// Cumulative acknowledgements for one link: the highest acknowledged sequence number in each lane.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BatchAcks {
+    pub(super) link_id: u64,
+    pub(super) lanes: BTreeMap<u8, u64>,
+}
+
+/// Why a frame from another node could not be decoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub(crate) enum BatchError {
+    #[error("frame is truncated")]
+    Truncated,
+    #[error("unknown frame kind {0}")]
+    UnknownKind(u8),
+    #[error("invalid message flags {0:#x}")]
+    InvalidFlags(u8),
+    #[error("string is not valid UTF-8")]
+    InvalidUtf8,
+    #[error("message has an empty topic")]
+    EmptyTopic,
+}
+
+/// Encodes messages for one node into a batch.
+#[derive(Default)]
+pub(crate) struct BatchWriter(Vec<u8>);
+
+/// A message borrowed from a batch, with the filters of the shared subscriptions that it is for.
+#[derive(Debug)]
+pub(crate) struct ReceivedMessage<'a> {
+    pub(crate) message: MessageRef<'a>,
+    pub(crate) groups: Vec<&'a str>,
+    pub(crate) hops: u8,
+}
+
+impl BatchAcks {
+    /// Records an acknowledgement. A newer link discards the acks of older ones, and acks for an
+    /// older link are ignored.
+    pub(super) fn record(&mut self, link_id: u64, lane: u8, seq: u64) {
+        if link_id > self.link_id {
+            *self = Self {
+                link_id,
+                lanes: BTreeMap::new(),
+            };
+        }
+        if link_id == self.link_id {
+            let highest = self.lanes.entry(lane).or_default();
+            *highest = seq.max(*highest);
+        }
+    }
+}
+
+impl BatchWriter {
+    pub(crate) const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn add<'g>(
+        &mut self,
+        message: &MessageRef<'_>,
+        groups: impl ExactSizeIterator<Item = &'g str>,
+        hops: u8,
+        now: MonotonicTime,
+    ) {
+        self.reserve_header();
+        let bytes = &mut self.0;
+        let meta = &message.meta;
+        let expires = meta.expires != MonotonicTime::NEVER;
+        let mut flags = meta.qos as u8;
+        flags |= if meta.retain { FLAG_RETAIN } else { 0 };
+        flags |= if expires { FLAG_EXPIRES } else { 0 };
+        flags |= if groups.len() > 0 { FLAG_HAS_GROUPS } else { 0 };
+        flags |= hops.min(MAX_HOPS) << HOPS_SHIFT;
+        bytes.push(flags);
+        // MQTT limits every string, including the topic, to a 16-bit length.
+        put_u16_prefixed(bytes, message.topic.as_bytes());
+        put_u32_prefixed(bytes, message.properties);
+        put_u32_prefixed(bytes, message.payload);
+        if expires {
+            bytes.extend_from_slice(&now.millis_until(meta.expires).to_le_bytes());
+        }
+        if groups.len() > 0 {
+            // The count has 16 bits; no real message matches more groups than that.
+            let count = groups.len().min(usize::from(u16::MAX));
+            bytes.extend_from_slice(&(count as u16).to_le_bytes());
+            for group in groups.take(count) {
+                put_u16_prefixed(bytes, group.as_bytes());
+            }
+            let publisher = meta.publisher.map_or(0, |hash| hash.0);
+            bytes.extend_from_slice(&publisher.to_le_bytes());
+        }
+    }
+
+    fn reserve_header(&mut self) {
+        if self.0.is_empty() {
+            self.0.resize(HEADER_BYTES, 0);
+        }
+    }
+
+    /// Returns the encoded messages without the frame header, for [`read_messages`].
+    pub(super) fn into_messages(mut self) -> Bytes {
+        self.reserve_header();
+        Bytes::from(self.0).slice(HEADER_BYTES..)
+    }
+
+    /// Finishes the batch as frame `seq` of `lane`. An empty batch acts as a barrier: it is
+    /// acknowledged once all earlier ones are.
+    pub(crate) fn into_frame(mut self, lane: u8, seq: u64) -> Bytes {
+        self.reserve_header();
+        let mut bytes = self.0;
+        bytes[0] = KIND_BATCH;
+        bytes[1] = lane;
+        bytes[SEQ_OFFSET..HEADER_BYTES].copy_from_slice(&seq.to_le_bytes());
+        bytes.into()
+    }
+}
+
+impl Frame {
+    pub(crate) fn encode_open(link_id: u64, incarnation: Incarnation) -> Bytes {
+        let mut bytes = vec![KIND_OPEN];
+        bytes.extend_from_slice(&link_id.to_le_bytes());
+        bytes.extend_from_slice(&incarnation.get().to_le_bytes());
+        bytes.into()
+    }
+
+    pub(crate) fn encode_acks(acks: &BatchAcks) -> Bytes {
+        let mut bytes = vec![KIND_ACKS];
+        bytes.extend_from_slice(&acks.link_id.to_le_bytes());
+        for (lane, seq) in &acks.lanes {
+            bytes.push(*lane);
+            bytes.extend_from_slice(&seq.to_le_bytes());
+        }
+        bytes.into()
+    }
+
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, BatchError> {
+        let mut reader = Reader(bytes);
+        match reader.read_u8()? {
+            KIND_OPEN => Ok(Self::Open {
+                link_id: reader.read_u64()?,
+                incarnation: Incarnation::new(reader.read_u64()?),
+            }),
+            KIND_BATCH => {
+                let (lane, seq) = (reader.read_u8()?, reader.read_u64()?);
+                let messages = bytes.slice(HEADER_BYTES..);
+                Ok(Self::Batch {
+                    lane,
+                    seq,
+                    messages,
+                })
+            }
+            KIND_ACKS => {
+                let mut acks = BatchAcks {
+                    link_id: reader.read_u64()?,
+                    lanes: BTreeMap::new(),
+                };
+                while !reader.0.is_empty() {
+                    acks.lanes.insert(reader.read_u8()?, reader.read_u64()?);
+                }
+                Ok(Self::Acks(acks))
+            }
+            kind => Err(BatchError::UnknownKind(kind)),
+        }
+    }
+}
+
+/// Decodes the messages of a batch and calls `on_message` with each.
+pub(crate) fn read_messages(
+    bytes: &[u8],
+    now: MonotonicTime,
+    mut on_message: impl FnMut(ReceivedMessage<'_>),
+) -> Result<(), BatchError> {
+    let mut reader = Reader(bytes);
+    while !reader.0.is_empty() {
+        on_message(reader.read_message(now)?);
+    }
+    Ok(())
+}
+
+fn put_u16_prefixed(bytes: &mut Vec<u8>, data: &[u8]) {
+    let length = u16::try_from(data.len());
+    let length = length.unwrap_or_else(|_| {
+        panic!(
+            "string of {} bytes is too long for a 16-bit length",
+            data.len()
+        )
+    });
+    bytes.extend_from_slice(&length.to_le_bytes());
+    bytes.extend_from_slice(data);
+}
+
+fn put_u32_prefixed(bytes: &mut Vec<u8>, data: &[u8]) {
+    bytes.extend_from_slice(&(data.len() as u32).to_le_bytes());
+    bytes.extend_from_slice(data);
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, count: usize) -> Result<&'a [u8], BatchError> {
+        let (head, rest) = self
+            .0
+            .split_at_checked(count)
+            .ok_or(BatchError::Truncated)?;
+        self.0 = rest;
+        Ok(head)
+    }
+
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], BatchError> {
+        let head = self.take(N)?;
+        head.try_into().map_err(|_| BatchError::Truncated)
+    }
+
+    fn read_u8(&mut self) -> Result<u8, BatchError> {
+        Ok(self.read_array::<1>()?[0])
+    }
+
+    fn read_u64(&mut self) -> Result<u64, BatchError> {
+        Ok(u64::from_le_bytes(self.read_array()?))
+    }
+
+    fn read_str(&mut self) -> Result<&'a str, BatchError> {
+        let length = u16::from_le_bytes(self.read_array()?);
+        let data = self.take(usize::from(length))?;
+        str::from_utf8(data).map_err(|_| BatchError::InvalidUtf8)
+    }
+
+    fn read_bytes(&mut self) -> Result<&'a [u8], BatchError> {
+        let length = u32::from_le_bytes(self.read_array()?);
+        self.take(length as usize)
+    }
+
+    fn read_message(&mut self, now: MonotonicTime) -> Result<ReceivedMessage<'a>, BatchError> {
+        let flags = self.read_u8()?;
+        let qos = match flags & QOS_MASK {
+            0 => QoS::AtMostOnce,
+            1 => QoS::AtLeastOnce,
+            2 => QoS::ExactlyOnce,
+            _ => return Err(BatchError::InvalidFlags(flags)),
+        };
+        let topic = self.read_str()?;
+        if topic.is_empty() {
+            return Err(BatchError::EmptyTopic);
+        }
+        let (properties, payload) = (self.read_bytes()?, self.read_bytes()?);
+        let expires = match flags & FLAG_EXPIRES != 0 {
+            true => now.plus_millis(self.read_u64()?),
+            false => MonotonicTime::NEVER,
+        };
+        let mut groups = Vec::new();
+        let mut publisher = None;
+        if flags & FLAG_HAS_GROUPS != 0 {
+            for _ in 0..u16::from_le_bytes(self.read_array()?) {
+                groups.push(self.read_str()?);
+            }
+            let hash = self.read_u64()?;
+            publisher = (hash != 0).then_some(ClientHash(hash));
+        }
+        let meta = MessageMeta {
+            qos,
+            retain: flags & FLAG_RETAIN != 0,
+            expires,
+            publisher,
+        };
+        Ok(ReceivedMessage {
+            message: MessageRef::new(meta, topic, properties, payload),
+            groups,
+            hops: flags >> HOPS_SHIFT,
+        })
+    }
+}
+
+impl fmt::Debug for BatchWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "BatchWriter({} bytes)", self.0.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const NOW: MonotonicTime = MonotonicTime::from_millis(1_000);
+
+    /// QoS, retain flag, milliseconds to expiry, topic, properties, payload and groups.
+    type MessageFields = (u8, bool, Option<u64>, String, Vec<u8>, Vec<u8>, Vec<String>);
+
+    fn message_fields() -> impl Strategy<Value = MessageFields> {
+        let bytes = || prop::collection::vec(any::<u8>(), 0..20);
+        (
+            0..3_u8,
+            any::<bool>(),
+            prop::option::of(0..1_000_000_u64),
+            "[a-z/é]{1,20}",
+            bytes(),
+            bytes(),
+            prop::collection::vec("[a-z]{1,5}", 0..3),
+        )
+    }
+
+    fn encode_batch(inputs: &[MessageFields]) -> Bytes {
+        let mut writer = BatchWriter::default();
+        for (qos, retain, ttl_ms, topic, properties, payload, groups) in inputs {
+            let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][usize::from(*qos)];
+            let meta = MessageMeta {
+                qos,
+                retain: *retain,
+                expires: ttl_ms.map_or(MonotonicTime::NEVER, |ttl_ms| NOW.plus_millis(ttl_ms)),
+                publisher: retain.then_some(ClientHash(7)),
+            };
+            let message = MessageRef::new(meta, topic, properties, payload);
+            writer.add(
+                &message,
+                groups.iter().map(String::as_str),
+                payload.len() as u8 % 8,
+                NOW,
+            );
+        }
+        writer.into_frame(3, 77)
+    }
+
+    proptest! {
+        #[test]
+        fn batch_round_trips(inputs in prop::collection::vec(message_fields(), 1..5)) {
+            let Ok(Frame::Batch { lane: 3, seq: 77, messages }) = Frame::decode(&encode_batch(&inputs))
+            else {
+                panic!("expected batch 77 of lane 3");
+            };
+            let mut decoded = Vec::new();
+            read_messages(&messages, NOW, |received| {
+                let MessageRef { meta, topic, properties, payload, .. } = received.message;
+                assert_eq!(usize::from(received.hops), payload.len() % 8);
+                let has_publisher = meta.retain && !received.groups.is_empty();
+                assert_eq!(meta.publisher, has_publisher.then_some(ClientHash(7)));
+                let ttl_ms = (meta.expires != MonotonicTime::NEVER)
+                    .then(|| NOW.millis_until(meta.expires));
+                let groups = received.groups.into_iter().map(str::to_owned).collect();
+                decoded.push((
+                    meta.qos as u8, meta.retain, ttl_ms, topic.to_owned(),
+                    properties.to_vec(), payload.to_vec(), groups,
+                ));
+            }).unwrap();
+            prop_assert_eq!(decoded, inputs);
+        }
+
+        /// Whatever another node sends is either decoded or rejected.
+        #[test]
+        fn corrupt_frames_do_not_panic(
+            inputs in prop::collection::vec(message_fields(), 1..3),
+            corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
+            truncate_at in any::<prop::sample::Index>(),
+        ) {
+            let mut bytes = encode_batch(&inputs).to_vec();
+            for (index, byte) in corruptions {
+                let index = index.index(bytes.len());
+                bytes[index] = byte;
+            }
+            bytes.truncate(truncate_at.index(bytes.len() + 1));
+            if let Ok(Frame::Batch { messages, .. }) = Frame::decode(&bytes.into()) {
+                let _ = read_messages(&messages, NOW, |_| ());
+            }
+        }
+    }
+
+    #[test]
+    fn control_frames_round_trip_and_reject_bad_input() {
+        let mut acks = BatchAcks::default();
+        acks.record(8, 0, 5);
+        acks.record(8, 7, u64::MAX);
+        let incarnation = Incarnation::new(3);
+        for (bytes, frame) in [
+            (
+                Frame::encode_open(9, incarnation),
+                Frame::Open {
+                    link_id: 9,
+                    incarnation,
+                },
+            ),
+            (Frame::encode_acks(&acks), Frame::Acks(acks)),
+        ] {
+            assert_eq!(Frame::decode(&bytes), Ok(frame));
+            assert_eq!(
+                Frame::decode(&bytes.slice(..bytes.len() - 1)),
+                Err(BatchError::Truncated)
+            );
+        }
+        let unknown = Bytes::from_static(&[9]);
+        assert_eq!(Frame::decode(&unknown), Err(BatchError::UnknownKind(9)));
+    }
+}

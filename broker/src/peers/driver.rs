@@ -1,0 +1,284 @@
+//! The network tasks that forward messages between brokers: a send loop for each link to another
+//! node, and a receive loop for each incoming stream.
+//!
+//! The send loop reconnects with backoff and resends unacknowledged batches. If the peer cannot be
+//! reached directly, it relays through a core node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_model::ids::{NodeId, Origin};
+use quorate_model::mutant::Mutant;
+use quorate_model::protocol::control::ControlRequest;
+use quorate_transport::{Backoff, OneWayReceiver, OneWaySender, Service, Transport};
+
+use super::batch::Frame;
+use super::receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
+use super::registry::Inner;
+use super::sender::PeerSender;
+use crate::mailbox::ReactorEvent;
+use crate::metrics::RelayGuard;
+use crate::shared::Shared;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often to check that a peer is still acknowledging batches, or that a mailbox is still
+/// congested.
+const CHECK_INTERVAL: Duration = Duration::from_millis(750);
+/// How often to retry the direct route while relaying.
+const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// A node that has just joined may receive a stream before its broker has started. It waits this
+/// long first; anything it then has to reject is sent again.
+const BROKER_STARTUP_DELAY: Duration = Duration::from_millis(50);
+
+/// Sends the link's frames, reconnecting as needed, until the link is closed.
+pub(super) async fn send_loop(inner: Arc<Inner>, sender: Arc<PeerSender>) {
+    let mut relay_attempts = 0;
+    let mut backoff = Backoff::default();
+    while !sender.is_closed() {
+        // Connect only when there is something to send.
+        if !sender.has_unsent() {
+            sender.changed.notified().await;
+            continue;
+        }
+        let Some((transport, _)) = inner.network() else {
+            return;
+        };
+        let peer = sender.peer.node;
+        let started = tokio::time::Instant::now();
+        let was_reachable = match transport
+            .open_one_way(peer, Service::Messages, CONNECT_TIMEOUT)
+            .await
+        {
+            Ok(stream) => tokio::select! {
+                () = send_frames(&sender, stream) => true,
+                () = wait_until_unresponsive(&sender, &transport) => false,
+            },
+            Err(error) => {
+                tracing::debug!(%error, "failed to open stream to peer");
+                false
+            }
+        };
+        prepare_resend(&inner, &sender);
+        if !was_reachable {
+            inner.notify_reactors(sender.mark_unreachable());
+            relay_attempts += 1;
+            if let Some(core) = inner.pick_relay(peer, relay_attempts) {
+                send_via_relay(core, &inner, &sender, &transport).await;
+                prepare_resend(&inner, &sender);
+            }
+        }
+        // Back off only while attempts end quickly.
+        if started.elapsed() >= CONNECT_TIMEOUT {
+            backoff.reset();
+        }
+        backoff.wait().await;
+    }
+}
+
+/// Queues all unacknowledged batches and our own acks again, since they may have been lost with the
+/// connection.
+fn prepare_resend(inner: &Inner, sender: &PeerSender) {
+    sender.rewind();
+    sender.queue_acks(&inner.receiver(sender.peer.node).acks());
+}
+
+/// Returns when the peer has stopped acknowledging and also fails a probe. The connection's own
+/// timeout could take much longer.
+async fn wait_until_unresponsive(sender: &PeerSender, transport: &Transport) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if sender.should_probe() && !probe(sender.peer.node, transport).await {
+            return tracing::debug!(node = %sender.peer.node, "peer is unresponsive");
+        }
+    }
+}
+
+/// Returns whether the node responds to a direct request.
+async fn probe(node: NodeId, transport: &Transport) -> bool {
+    let request = ControlRequest::Report.encode().into();
+    let response = transport.call(node, Service::Control, request, CONNECT_TIMEOUT);
+    response.await.is_ok()
+}
+
+/// Sends through `core` until the relay fails or the peer is directly reachable again.
+async fn send_via_relay(core: NodeId, inner: &Inner, sender: &PeerSender, transport: &Transport) {
+    let Ok(stream) = transport
+        .open_relayed(core, sender.peer.node, CONNECT_TIMEOUT)
+        .await
+    else {
+        return;
+    };
+    let broker = inner.broker();
+    let _relay_guard = broker.map(|broker| RelayGuard::new(&broker.metrics));
+    let direct_route_restored = async {
+        loop {
+            tokio::time::sleep(DIRECT_RETRY_INTERVAL).await;
+            if probe(sender.peer.node, transport).await {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        () = send_frames(sender, stream) => {}
+        () = direct_route_restored => {}
+    }
+}
+
+/// Writes frames to `stream` until the connection is lost or the link is closed.
+async fn send_frames(sender: &PeerSender, mut stream: OneWaySender) {
+    let mut lost = std::pin::pin!(stream.closed());
+    let mut frames = vec![Frame::encode_open(sender.link_id, sender.peer.incarnation)];
+    while !sender.is_closed() {
+        sender.take_frames(&mut frames);
+        if frames.is_empty() {
+            tokio::select! {
+                () = sender.changed.notified() => continue,
+                () = &mut lost => return tracing::debug!("stream to peer closed"),
+            }
+        }
+        if let Err(error) = stream.send(&frames).await {
+            return tracing::debug!(%error, "failed to send to peer");
+        }
+        frames.clear();
+    }
+}
+
+/// Handles a peer's frames until the stream ends or violates the protocol. The peer then resends
+/// whatever has not been acknowledged.
+pub(super) async fn receive_loop(inner: Arc<Inner>, from: Origin, mut stream: OneWayReceiver) {
+    if inner.broker().is_none() {
+        tokio::time::sleep(BROKER_STARTUP_DELAY).await;
+    }
+    if !inner.is_peer(from) {
+        // This node may not have learnt of the peer yet. The peer will retry.
+        return;
+    }
+    let receiver = inner.receiver(from.node);
+    let mut link_id = 0;
+    let mut frames = Vec::new();
+    while matches!(stream.receive(&mut frames).await, Ok(1..)) {
+        for frame in frames.drain(..) {
+            let frame = Frame::decode(&frame);
+            if let Ok(Frame::Open { incarnation, .. }) = frame
+                && !inner.is_own_incarnation(incarnation)
+            {
+                // The link is for another incarnation of this node. Once the peer learns of the
+                // current one, it redirects the link's shared subscription messages.
+                return;
+            }
+            let result = match frame {
+                Ok(frame) => handle_frame(&inner, &receiver, &mut link_id, frame).await,
+                Err(error) => Err(error.to_string()),
+            };
+            if let Err(detail) = result {
+                if let Some(broker) = inner.broker() {
+                    broker.report_rejected_frame(from.node, &detail);
+                }
+                return;
+            }
+        }
+    }
+}
+
+async fn handle_frame(
+    inner: &Inner,
+    receiver: &Arc<PeerReceiver>,
+    link_id: &mut u64,
+    frame: Frame,
+) -> Result<(), String> {
+    match frame {
+        Frame::Open {
+            link_id: opened_id, ..
+        } => {
+            *link_id = opened_id;
+            receiver.open(opened_id);
+            // Repeat the acks, which the peer may not have received.
+            if let Some(sender) = inner.sender(receiver.node) {
+                sender.queue_acks(&receiver.acks());
+            }
+        }
+        Frame::Batch {
+            lane,
+            seq,
+            messages,
+        } => {
+            let Some(broker) = wait_for_capacity(inner).await else {
+                return Err(String::from("the local broker has stopped"));
+            };
+            let mailbox = &broker.mailboxes[usize::from(lane) % broker.mailboxes.len()];
+            // Mutants are deliberate bugs, enabled only to test the consistency checkers.
+            let inject_duplicates = broker.is_mutant(Mutant::ForgetBatches);
+            let duplicate = inject_duplicates.then(|| messages.clone());
+            let verdict = receiver.receive(*link_id, lane, seq, || {
+                let size = messages.len();
+                let key = BatchKey {
+                    receiver: Arc::clone(receiver),
+                    link_id: *link_id,
+                    lane,
+                    seq,
+                };
+                let event = ReactorEvent::PeerBatch(ReceivedBatch { key, messages });
+                if broker.is_mutant(Mutant::ReorderMessages) && seq % 10 == 0 {
+                    return push_delayed(Arc::clone(&broker), lane, event);
+                }
+                mailbox.push_with_size(event, size);
+            });
+            if verdict == BatchStatus::Duplicate
+                && let Some(messages) = duplicate
+            {
+                let receiver = Arc::clone(receiver);
+                let link_id = *link_id;
+                let key = BatchKey {
+                    receiver,
+                    link_id,
+                    lane,
+                    seq,
+                };
+                mailbox.push(ReactorEvent::PeerBatch(ReceivedBatch { key, messages }));
+            }
+            match verdict {
+                BatchStatus::New | BatchStatus::Duplicate => {}
+                BatchStatus::Gap => {
+                    return Err(format!("missing batches before batch {seq} of lane {lane}"));
+                }
+                BatchStatus::StaleLink => {
+                    return Err(format!("link {link_id:#x} has been superseded"));
+                }
+            }
+        }
+        Frame::Acks(acks) => {
+            if let Some(sender) = inner.sender(receiver.node) {
+                inner.notify_reactors(sender.handle_acks(&acks));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Delivers a batch late and thus out of order. Only used by a mutant (deliberate bug).
+fn push_delayed(broker: Arc<Shared>, lane: u8, event: ReactorEvent) {
+    tokio::spawn(async move {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        broker.mailboxes[usize::from(lane) % broker.mailboxes.len()].push(event);
+    });
+}
+
+/// Waits until no reactor's mailbox is congested, then returns the broker, or `None` if it has
+/// stopped. All mailboxes count, because a batch may hold messages for any reactor's clients. The
+/// broker is not held while waiting, so that it can be dropped.
+async fn wait_for_capacity(inner: &Inner) -> Option<Arc<Shared>> {
+    loop {
+        let mut capacity_available = std::pin::pin!(inner.capacity_available.notified());
+        // Register before checking, so that no notification is missed.
+        capacity_available.as_mut().enable();
+        {
+            let broker = inner.broker()?;
+            let mut mailboxes = broker.mailboxes.iter();
+            if !mailboxes.any(|mailbox| mailbox.is_congested()) {
+                return Some(broker);
+            }
+        }
+        // A stopped reactor never notifies, so check again after a timeout.
+        let _ = tokio::time::timeout(CHECK_INTERVAL, capacity_available).await;
+    }
+}

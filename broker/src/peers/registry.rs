@@ -1,0 +1,411 @@
+//! `Peers`: the broker's connection to the rest of the cluster.
+//!
+//! It keeps one outgoing link to every other node that serves clients, accepts their incoming
+//! streams, and passes cluster events (takeovers, bans, lease changes) to the reactors, the
+//! broker's event-loop threads.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_model::cluster::ban::BanSubject;
+use quorate_model::ids::{Incarnation, NodeId, Origin};
+use quorate_model::protocol::control::ClientReport;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::notice::Notice;
+use quorate_model::state::view::ClusterView;
+use quorate_transport::{ForwardHandler, OneWayReceiver, StreamRoute, Transport};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc};
+
+use super::driver;
+use super::receiver::{BatchKey, PeerReceiver};
+use super::sender::{PeerEvents, PeerSender};
+use super::serving_lease::ServingLease;
+use crate::ban_set::BanSet;
+use crate::mailbox::ReactorEvent;
+use crate::shared::Shared;
+
+/// How long to wait for the reactors to handle a notice. A reactor that is shutting down never
+/// does.
+pub(crate) const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A cheaply cloneable handle to the links to other nodes. It is created before the broker and
+/// outlives it.
+#[derive(Clone, Default)]
+pub struct Peers {
+    inner: Arc<Inner>,
+}
+
+#[derive(Default)]
+pub(super) struct Inner {
+    /// The other nodes that are up and serve clients, each with its incarnation (restart counter).
+    members: Mutex<BTreeMap<NodeId, Incarnation>>,
+    /// The other core nodes (Raft members), which can act as relays.
+    cores: Mutex<Vec<NodeId>>,
+    senders: RwLock<BTreeMap<NodeId, Arc<PeerSender>>>,
+    has_peers: AtomicBool,
+    lease: Mutex<ServingLease>,
+    link_counter: AtomicU32,
+    receivers: Mutex<BTreeMap<NodeId, Arc<PeerReceiver>>>,
+    network: RwLock<Option<(Transport, Handle)>>,
+    /// Weak, so that a stopped broker is freed while this handle lives on.
+    broker: OnceLock<Weak<Shared>>,
+    /// Notified when a reactor's mailbox is no longer congested.
+    pub(super) capacity_available: Notify,
+}
+
+impl Peers {
+    /// Updates the links after a membership change. Must be called while the view is locked against
+    /// readers, so that any node found in the view already has a link.
+    pub fn members_changed(&self, view: &ClusterView) {
+        let own_id = view.local_node();
+        let serving = view.members().filter(|member| {
+            member.is_up() && member.roles.is_replicant() && Some(member.id) != own_id
+        });
+        let serving = serving.map(|member| (member.id, member.incarnation));
+        *lock(&self.inner.members) = serving.collect();
+        let cores = view.members().filter(|member| member.is_staying_core());
+        let other_cores = cores.filter(|member| Some(member.id) != own_id);
+        *lock(&self.inner.cores) = other_cores.map(|member| member.id).collect();
+        if view.is_log_used()
+            && let Some(broker) = self.inner.broker()
+        {
+            broker.log.mark_used();
+        }
+        // Keep the receiver of a node that is only down, so that its link can resume.
+        lock(&self.inner.receivers).retain(|node, _| view.member(*node).is_some());
+        self.reconcile_links();
+    }
+
+    /// Passes the cluster's notices about clients to their reactors. The future completes when all
+    /// takeovers among them have been handled, or after a timeout.
+    pub fn apply_notices(&self, batch: Vec<Notice>) -> BoxFuture<'static, ()> {
+        let Some(broker) = self.inner.broker() else {
+            return std::future::ready(()).boxed();
+        };
+        let (done, all_done) = mpsc::channel(1);
+        for notice in batch {
+            match notice {
+                Notice::TakenOver { client, epoch } => {
+                    let done = done.clone();
+                    broker.mailbox_for(&client).push(ReactorEvent::TakenOver {
+                        client,
+                        epoch,
+                        done,
+                    });
+                }
+                Notice::WillDue {
+                    client,
+                    will,
+                    epoch,
+                } => broker.mailbox_for(&client).push(ReactorEvent::WillDue {
+                    client,
+                    epoch,
+                    will,
+                }),
+                Notice::Kicked { client, epoch } => {
+                    let mailbox = broker.mailbox_for(&client);
+                    mailbox.push(ReactorEvent::Kicked { client, epoch });
+                }
+                Notice::HandoverRequested { client, epoch } => {
+                    let mailbox = broker.mailbox_for(&client);
+                    mailbox.push(ReactorEvent::HandoverRequested { client, epoch });
+                }
+                Notice::HandoverComplete { client } => {
+                    broker
+                        .mailbox_for(&client)
+                        .push(ReactorEvent::HandoverDone(client));
+                }
+            }
+        }
+        drop(done);
+        wait_until_handled(all_done)
+    }
+
+    /// Disconnects the clients that match the new bans.
+    pub fn disconnect_banned(&self, subjects: impl IntoIterator<Item = BanSubject>) {
+        if let Some(broker) = self.inner.broker() {
+            let bans: Arc<BanSet> = Arc::new(subjects.into_iter().collect());
+            for mailbox in &broker.mailboxes {
+                mailbox.push(ReactorEvent::Banned(Arc::clone(&bans)));
+            }
+        }
+    }
+
+    /// Registers all local clients and routes with the cluster again. The future completes when
+    /// that is done.
+    pub fn resync(&self) -> BoxFuture<'static, ()> {
+        let Some(broker) = self.inner.broker() else {
+            return std::future::ready(()).boxed();
+        };
+        let (done, mut all_done) = mpsc::channel::<()>(1);
+        for mailbox in &broker.mailboxes {
+            mailbox.push(ReactorEvent::Resync(done.clone()));
+        }
+        drop(done);
+        async move { while all_done.recv().await.is_some() {} }.boxed()
+    }
+
+    /// Sets for how long the broker may serve clients.
+    pub fn set_lease(&self, lease: ServingLease) {
+        *lock(&self.inner.lease) = lease;
+        if let Some(broker) = self.inner.broker() {
+            broker.set_lease(lease);
+        }
+    }
+
+    /// Disconnects all clients, telling them to use another server.
+    pub fn redirect_clients(&self) {
+        if let Some(broker) = self.inner.broker() {
+            for mailbox in &broker.mailboxes {
+                mailbox.push(ReactorEvent::RedirectClients);
+            }
+        }
+    }
+
+    /// Returns whether the lease has expired, so that this node must not serve clients.
+    pub fn is_fenced(&self) -> bool {
+        lock(&self.inner.lease).is_expired()
+    }
+
+    pub(crate) fn attach(&self, broker: &Arc<Shared>) {
+        // A process has at most one broker, so a second call is ignored.
+        let _ = self.inner.broker.set(Arc::downgrade(broker));
+        broker.control.view(&mut |view| {
+            if view.is_log_used() {
+                broker.log.mark_used();
+            }
+        });
+        broker.set_lease(*lock(&self.inner.lease));
+    }
+
+    /// Returns whether any other node serves clients.
+    #[inline]
+    pub(crate) fn has_peers(&self) -> bool {
+        self.inner.has_peers.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn sender(&self, node: NodeId) -> Option<Arc<PeerSender>> {
+        self.inner.sender(node)
+    }
+
+    /// Returns whether the peers have acknowledged all batches queued for them.
+    pub(crate) fn is_flushed(&self) -> bool {
+        let senders = self.inner.senders.read();
+        let senders = senders.unwrap_or_else(PoisonError::into_inner);
+        senders.values().all(|sender| sender.is_empty())
+    }
+
+    /// Acknowledges a peer's batch after its messages have been delivered to the local sessions.
+    pub(crate) fn ack_batch(&self, batch: &BatchKey) {
+        let BatchKey {
+            receiver: from,
+            link_id,
+            lane,
+            seq,
+        } = batch;
+        from.ack(*link_id, *lane, *seq);
+        if let Some(sender) = self.inner.sender(from.node) {
+            sender.queue_ack(*link_id, *lane, *seq);
+        }
+    }
+
+    pub(crate) fn notify_capacity_available(&self) {
+        self.inner.capacity_available.notify_waiters();
+    }
+
+    /// Opens and closes links to match `members`.
+    fn reconcile_links(&self) {
+        let inner = &self.inner;
+        let network = inner.network();
+        let mut closed = Vec::new();
+        {
+            let mut senders = inner
+                .senders
+                .write()
+                .unwrap_or_else(PoisonError::into_inner);
+            // Read `members` only under the lock, or a concurrent call's newer result could be
+            // undone.
+            let members = lock(&inner.members).clone();
+            senders.retain(|node, sender| {
+                let is_current = members.get(node) == Some(&sender.peer.incarnation);
+                if !is_current {
+                    closed.push(Arc::clone(sender));
+                }
+                is_current
+            });
+            for (node, incarnation) in members {
+                if let Some((transport, runtime)) = &network
+                    && !senders.contains_key(&node)
+                {
+                    let peer = Origin { node, incarnation };
+                    let sender = inner.new_sender(transport.incarnation(), peer);
+                    // The caller may be outside the tokio runtime.
+                    let _entered = runtime.enter();
+                    let driver = driver::send_loop(Arc::clone(inner), Arc::clone(&sender));
+                    transport.runtime().spawn(Box::pin(driver));
+                    senders.insert(node, sender);
+                }
+            }
+            inner
+                .has_peers
+                .store(!senders.is_empty(), Ordering::Relaxed);
+        }
+        for sender in closed {
+            inner.notify_reactors(sender.close());
+        }
+    }
+}
+
+impl Inner {
+    /// The link ID has this node's incarnation in its high half, so IDs increase across restarts.
+    fn new_sender(&self, incarnation: Incarnation, peer: Origin) -> Arc<PeerSender> {
+        let counter = self.link_counter.fetch_add(1, Ordering::Relaxed) + 1;
+        let link_id = incarnation.get() << 32 | u64::from(counter);
+        let sender = Arc::new(PeerSender::new(peer, link_id));
+        // The peer may have sent batches before this link existed; acknowledge them now.
+        if let Some(receiver) = lock(&self.receivers).get(&peer.node) {
+            sender.queue_acks(&receiver.acks());
+        }
+        sender
+    }
+
+    /// Returns whether this incarnation of the node is known to serve clients.
+    pub(super) fn is_peer(&self, origin: Origin) -> bool {
+        lock(&self.members).get(&origin.node) == Some(&origin.incarnation)
+    }
+
+    pub(super) fn is_own_incarnation(&self, incarnation: Incarnation) -> bool {
+        let network = self.network();
+        network.is_some_and(|(transport, _)| transport.incarnation() == incarnation)
+    }
+
+    /// Picks a core node through which to reach `peer`, a different one for each attempt.
+    pub(super) fn pick_relay(&self, peer: NodeId, attempt: usize) -> Option<NodeId> {
+        let cores = lock(&self.cores);
+        let mut candidates = cores.iter().copied().filter(|core| *core != peer);
+        let count = candidates.clone().count();
+        candidates.nth(attempt % count.max(1))
+    }
+
+    pub(super) fn sender(&self, node: NodeId) -> Option<Arc<PeerSender>> {
+        let senders = self.senders.read().unwrap_or_else(PoisonError::into_inner);
+        senders.get(&node).cloned()
+    }
+
+    pub(super) fn receiver(&self, node: NodeId) -> Arc<PeerReceiver> {
+        let mut receivers = lock(&self.receivers);
+        let receiver = receivers
+            .entry(node)
+            .or_insert_with(|| Arc::new(PeerReceiver::new(node)));
+        Arc::clone(receiver)
+    }
+
+    pub(super) fn broker(&self) -> Option<Arc<Shared>> {
+        self.broker.get()?.upgrade()
+    }
+
+    pub(super) fn network(&self) -> Option<(Transport, Handle)> {
+        let network = self.network.read().unwrap_or_else(PoisonError::into_inner);
+        network.clone()
+    }
+
+    /// Posts a link's acknowledgements, undelivered batches and load changes to the reactors.
+    pub(super) fn notify_reactors(&self, events: PeerEvents) {
+        let Some(broker) = self.broker() else {
+            return;
+        };
+        for (reactor, pending_acks) in events.acked {
+            if let Some(mailbox) = broker.mailboxes.get(reactor.index()) {
+                mailbox.push(ReactorEvent::PeerAcked(pending_acks));
+            }
+        }
+        for (reactor, unacked) in events.unacked {
+            if let Some(mailbox) = broker.mailboxes.get(reactor.index()) {
+                mailbox.push(ReactorEvent::UnackedBatches(unacked));
+            }
+        }
+        if events.load_changed {
+            for mailbox in &broker.mailboxes {
+                mailbox.push(ReactorEvent::BackpressureChanged);
+            }
+        }
+    }
+}
+
+impl ForwardHandler for Peers {
+    fn set_transport(&self, transport: &Transport) {
+        {
+            let network = &self.inner.network;
+            let mut network = network.write().unwrap_or_else(PoisonError::into_inner);
+            *network = Some((transport.clone(), Handle::current()));
+        }
+        self.reconcile_links();
+    }
+
+    fn receive(
+        &self,
+        from: Origin,
+        route: StreamRoute,
+        stream: OneWayReceiver,
+    ) -> BoxFuture<'static, ()> {
+        if route == StreamRoute::Relayed
+            && let Some(sender) = self.inner.sender(from.node)
+        {
+            sender.mark_suspect();
+        }
+        driver::receive_loop(Arc::clone(&self.inner), from, stream).boxed()
+    }
+
+    fn describe_clients(&self, clients: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
+        let (reply, mut replies) = mpsc::channel(clients.len().max(1));
+        if let Some(broker) = self.inner.broker() {
+            let detailed = clients.len() == 1;
+            for client in clients {
+                broker.mailbox_for(&client).push(ReactorEvent::Describe {
+                    client,
+                    detailed,
+                    reply: reply.clone(),
+                });
+            }
+        }
+        drop(reply);
+        async move {
+            let mut reports = Vec::new();
+            while let Some(report) = replies.recv().await {
+                reports.push(report);
+            }
+            reports
+        }
+        .boxed()
+    }
+}
+
+/// Completes when all senders have been dropped, or after `NOTICE_TIMEOUT`.
+fn wait_until_handled(mut all_done: mpsc::Receiver<()>) -> BoxFuture<'static, ()> {
+    async move {
+        if tokio::time::timeout(NOTICE_TIMEOUT, all_done.recv())
+            .await
+            .is_err()
+        {
+            tracing::warn!("timed out waiting for the broker to handle client takeovers");
+        }
+    }
+    .boxed()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    // No code panics while holding these locks, so poisoning can be ignored.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl fmt::Debug for Peers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Peers")
+    }
+}

@@ -1,0 +1,494 @@
+//! The sending end of a *link*: the channel that forwards messages to one incarnation (run) of
+//! another node.
+//!
+//! Each reactor (broker thread) has its own *lane* of consecutively numbered batches. A batch stays
+//! buffered until the peer acknowledges it, so that it can be resent after a reconnect, and the
+//! buffer's size drives backpressure on publishers. The link also carries this node's acks for the
+//! peer's batches.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use quorate_model::ids::Origin;
+use tokio::sync::Notify;
+
+use super::batch::{BatchAcks, BatchWriter, Frame, HEADER_BYTES};
+use crate::session_addr::ReactorNumber;
+
+/// Once this much is unacknowledged, clients that publish to the peer are paused.
+const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
+/// The hard limit, at which publishes to the peer are refused. Pausing alone is not enough: each
+/// paused client has already added one message, and can reconnect to add another.
+const FULL_BYTES: usize = 256 * 1024 * 1024;
+/// No further batch is added to a write once it has reached this size.
+const MAX_SEND_BYTES: usize = 256 * 1024;
+
+/// A handle to a publish that waits for acknowledgements, in the table of the reactor that sent it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PendingAckId {
+    pub(crate) index: u32,
+    pub(crate) generation: u32,
+}
+
+/// The backpressure level of a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    Normal,
+    /// Publishers are paused.
+    Congested,
+    /// Congested, and the peer is unreachable: QoS 0 messages are dropped instead of pausing their
+    /// publishers.
+    CongestedUnreachable,
+    /// The hard limit is reached: nothing more may be published to the peer.
+    Full,
+}
+
+/// What the reactors must be told after an ack or a change in the link's state.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PeerEvents {
+    /// The publishes that the peer has acknowledged, by reactor.
+    pub(crate) acked: BTreeMap<ReactorNumber, Vec<PendingAckId>>,
+    /// The batches still unacknowledged when the link was closed, by sending reactor.
+    pub(crate) unacked: BTreeMap<ReactorNumber, Vec<UnackedBatch>>,
+    /// The `Load` has changed, so paused publishers must be checked again.
+    pub(crate) load_changed: bool,
+}
+
+/// A batch that will never be acknowledged, because its destination node is down.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct UnackedBatch {
+    /// Encoded messages; decode them with [`read_messages`](super::read_messages).
+    pub(crate) messages: Bytes,
+    pub(crate) waiters: Vec<PendingAckId>,
+}
+
+impl UnackedBatch {
+    pub(crate) fn new(batch: BatchWriter, waiters: Vec<PendingAckId>) -> Self {
+        Self {
+            messages: batch.into_messages(),
+            waiters,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct PeerSender {
+    pub(crate) peer: Origin,
+    /// Higher than the ID of any earlier link of this node.
+    pub(super) link_id: u64,
+    state: Mutex<State>,
+    /// Notified when there is something to send or the link is closed.
+    pub(super) changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    lanes: BTreeMap<ReactorNumber, Lane>,
+    bytes: usize,
+    /// Acks for the peer's batches that have not been sent yet.
+    outgoing_acks: BatchAcks,
+    /// The peer has sent an ack since the last call to `should_probe`.
+    made_progress: bool,
+    /// The peer cannot reach this node directly, so the reverse route may be broken too.
+    is_suspect: bool,
+    /// A direct connection has failed, and the peer has sent no ack since.
+    is_unreachable: bool,
+    is_closed: bool,
+}
+
+#[derive(Debug, Default)]
+struct Lane {
+    last_seq: u64,
+    /// The unacknowledged batches, oldest first.
+    batches: VecDeque<Batch>,
+    /// How many of `batches` have been sent on the current connection.
+    sent: usize,
+}
+
+#[derive(Debug)]
+struct Batch {
+    seq: u64,
+    bytes: Bytes,
+    waiters: Vec<PendingAckId>,
+}
+
+impl PeerSender {
+    pub(crate) fn new(peer: Origin, link_id: u64) -> Self {
+        Self {
+            peer,
+            link_id,
+            state: Mutex::default(),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Queues a batch and returns the resulting load. Hands the batch back if the link is closed.
+    pub(crate) fn send(
+        &self,
+        reactor: ReactorNumber,
+        batch: BatchWriter,
+        waiters: Vec<PendingAckId>,
+    ) -> Result<Load, UnackedBatch> {
+        let load = {
+            let mut state = self.lock();
+            if state.is_closed {
+                return Err(UnackedBatch::new(batch, waiters));
+            }
+            let lane = state.lanes.entry(reactor).or_default();
+            lane.last_seq += 1;
+            let bytes = batch.into_frame(reactor.0, lane.last_seq);
+            let size = bytes.len();
+            lane.batches.push_back(Batch {
+                seq: lane.last_seq,
+                bytes,
+                waiters,
+            });
+            state.bytes += size;
+            state.load()
+        };
+        self.changed.notify_one();
+        Ok(load)
+    }
+
+    /// Queues an ack for a batch that the peer sent on its own link `link_id`.
+    pub(super) fn queue_ack(&self, link_id: u64, lane: u8, seq: u64) {
+        self.lock().outgoing_acks.record(link_id, lane, seq);
+        self.changed.notify_one();
+    }
+
+    /// Queues acks again that may have been lost with a connection.
+    pub(super) fn queue_acks(&self, acks: &BatchAcks) {
+        for (lane, seq) in &acks.lanes {
+            self.queue_ack(acks.link_id, *lane, *seq);
+        }
+    }
+
+    pub(super) fn mark_suspect(&self) {
+        self.lock().is_suspect = true;
+    }
+
+    /// Returns whether to check that the peer is alive: it was marked suspect, or batches are in
+    /// flight and no ack has arrived since the previous call.
+    pub(super) fn should_probe(&self) -> bool {
+        let mut state = self.lock();
+        let made_progress = mem::take(&mut state.made_progress);
+        let mut lanes = state.lanes.values();
+        let awaits_ack = lanes.any(|lane| lane.sent > 0);
+        mem::take(&mut state.is_suspect) || (awaits_ack && !made_progress)
+    }
+
+    /// Marks all unacknowledged batches as unsent, to resend them on a new connection.
+    pub(super) fn rewind(&self) {
+        for lane in self.lock().lanes.values_mut() {
+            lane.sent = 0;
+        }
+    }
+
+    /// Returns whether any ack or batch is waiting to be sent.
+    pub(super) fn has_unsent(&self) -> bool {
+        let state = self.lock();
+        let mut lanes = state.lanes.values();
+        !state.outgoing_acks.lanes.is_empty() || lanes.any(|lane| lane.sent < lane.batches.len())
+    }
+
+    /// Appends the next frames to send, if any, to `frames`.
+    pub(super) fn take_frames(&self, frames: &mut Vec<Bytes>) {
+        let mut state = self.lock();
+        let acks = mem::take(&mut state.outgoing_acks);
+        if !acks.lanes.is_empty() {
+            frames.push(Frame::encode_acks(&acks));
+        }
+        let mut taken_bytes = 0;
+        for lane in state.lanes.values_mut() {
+            while taken_bytes < MAX_SEND_BYTES
+                && let Some(batch) = lane.batches.get(lane.sent)
+            {
+                taken_bytes += batch.bytes.len();
+                frames.push(batch.bytes.clone());
+                lane.sent += 1;
+            }
+        }
+    }
+
+    /// Handles the peer's cumulative acks: frees the batches and returns their waiters.
+    pub(super) fn handle_acks(&self, acks: &BatchAcks) -> PeerEvents {
+        let mut events = PeerEvents::default();
+        if acks.link_id != self.link_id {
+            // The acks are for an earlier link.
+            return events;
+        }
+        let mut state = self.lock();
+        state.made_progress = true;
+        let previous_load = state.load();
+        state.is_unreachable = false;
+        let mut bytes = 0;
+        for (lane, seq) in &acks.lanes {
+            let reactor = ReactorNumber(*lane);
+            let Some(lane) = state.lanes.get_mut(&reactor) else {
+                continue;
+            };
+            while lane
+                .batches
+                .front()
+                .is_some_and(|oldest| oldest.seq <= *seq)
+                && let Some(batch) = lane.batches.pop_front()
+            {
+                lane.sent = lane.sent.saturating_sub(1);
+                bytes += batch.bytes.len();
+                if !batch.waiters.is_empty() {
+                    let acked = events.acked.entry(reactor).or_default();
+                    acked.extend(batch.waiters);
+                }
+            }
+        }
+        state.bytes -= bytes;
+        events.load_changed = state.load() != previous_load;
+        events
+    }
+
+    /// Records that the peer could not be reached directly.
+    pub(super) fn mark_unreachable(&self) -> PeerEvents {
+        let mut state = self.lock();
+        let previous_load = state.load();
+        state.is_unreachable = true;
+        PeerEvents {
+            load_changed: state.load() != previous_load,
+            ..PeerEvents::default()
+        }
+    }
+
+    /// Closes the link, because the cluster has marked the peer down, and returns the
+    /// unacknowledged batches.
+    pub(super) fn close(&self) -> PeerEvents {
+        let mut events = PeerEvents::default();
+        {
+            let mut state = self.lock();
+            state.is_closed = true;
+            events.load_changed = state.load() != Load::Normal;
+            state.bytes = 0;
+            for (reactor, lane) in mem::take(&mut state.lanes) {
+                let unacked = lane.batches.into_iter().map(|batch| UnackedBatch {
+                    messages: batch.bytes.slice(HEADER_BYTES..),
+                    waiters: batch.waiters,
+                });
+                events.unacked.insert(reactor, unacked.collect());
+            }
+        }
+        self.changed.notify_one();
+        events
+    }
+
+    /// Returns whether the peer has acknowledged all batches.
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().bytes == 0
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // No code panics while holding the lock, so poisoning can be ignored.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    const fn load(&self) -> Load {
+        match (self.bytes, self.is_unreachable) {
+            (FULL_BYTES.., _) => Load::Full,
+            (CONGESTION_BYTES.., true) => Load::CongestedUnreachable,
+            (CONGESTION_BYTES.., false) => Load::Congested,
+            _ => Load::Normal,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::{Incarnation, NodeId};
+    use quorate_model::retained::QoS;
+    use quorate_mqtt::message::{MessageMeta, MessageRef};
+    use quorate_mqtt::time::MonotonicTime;
+
+    use super::*;
+    use crate::peers::read_messages;
+
+    const REACTOR_0: ReactorNumber = ReactorNumber(0);
+    const REACTOR_1: ReactorNumber = ReactorNumber(1);
+
+    #[test]
+    fn load_depends_on_buffered_bytes_and_reachability() {
+        let load = |bytes, is_unreachable| {
+            let state = State {
+                bytes,
+                is_unreachable,
+                ..State::default()
+            };
+            state.load()
+        };
+        assert_eq!(load(CONGESTION_BYTES - 1, true), Load::Normal);
+        assert_eq!(load(CONGESTION_BYTES, false), Load::Congested);
+        assert_eq!(load(FULL_BYTES - 1, true), Load::CongestedUnreachable);
+        assert_eq!(load(FULL_BYTES, false), Load::Full);
+    }
+
+    fn new_sender() -> PeerSender {
+        let peer = Origin {
+            node: NodeId::new(1),
+            incarnation: Incarnation::new(1),
+        };
+        PeerSender::new(peer, 8)
+    }
+
+    fn batch(payload_len: usize) -> BatchWriter {
+        let meta = MessageMeta {
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            expires: MonotonicTime::NEVER,
+            publisher: None,
+        };
+        let payload = vec![0; payload_len];
+        let mut batch = BatchWriter::default();
+        let message = MessageRef::new(meta, "t", &[], &payload);
+        batch.add(
+            &message,
+            std::iter::empty::<&str>(),
+            0,
+            MonotonicTime::NEVER,
+        );
+        batch
+    }
+
+    #[test]
+    fn acked_empty_batch_leaves_sender_empty() {
+        let sender = new_sender();
+        let sent = sender.send(REACTOR_0, BatchWriter::default(), vec![waiter(1)]);
+        assert_eq!(sent, Ok(Load::Normal));
+        assert!(!sender.is_empty());
+        let events = receive_ack(&sender, 0, 1);
+        assert_eq!(events.acked[&REACTOR_0], [waiter(1)]);
+        assert!(sender.is_empty());
+    }
+
+    fn receive_ack(sender: &PeerSender, lane: u8, seq: u64) -> PeerEvents {
+        let mut acks = BatchAcks::default();
+        acks.record(sender.link_id, lane, seq);
+        sender.handle_acks(&acks)
+    }
+
+    fn waiter(index: u32) -> PendingAckId {
+        PendingAckId {
+            index,
+            generation: 0,
+        }
+    }
+
+    /// Takes the next frames and returns the lane and sequence number of each batch.
+    fn take_batches(sender: &PeerSender) -> Vec<(u8, u64)> {
+        let mut frames = Vec::new();
+        sender.take_frames(&mut frames);
+        let frames = frames.iter().map(|frame| Frame::decode(frame).unwrap());
+        frames
+            .filter_map(|frame| match frame {
+                Frame::Batch { lane, seq, .. } => Some((lane, seq)),
+                _ => None,
+            })
+            .collect()
+    }
+
+    #[test]
+    fn only_unacked_batches_are_resent() {
+        let sender = new_sender();
+        for index in 0..3 {
+            assert_eq!(
+                sender.send(REACTOR_0, batch(1), vec![waiter(index)]),
+                Ok(Load::Normal)
+            );
+        }
+        sender.send(REACTOR_1, batch(1), Vec::new()).unwrap();
+        assert_eq!(take_batches(&sender), [(0, 1), (0, 2), (0, 3), (1, 1)]);
+        assert_eq!(take_batches(&sender), []);
+        let events = receive_ack(&sender, 0, 2);
+        assert_eq!(events.acked[&REACTOR_0], [waiter(0), waiter(1)]);
+        sender.rewind();
+        assert_eq!(take_batches(&sender), [(0, 3), (1, 1)]);
+        // A late duplicate ack from the previous connection.
+        assert_eq!(receive_ack(&sender, 0, 2), PeerEvents::default());
+        assert_eq!(receive_ack(&sender, 0, 3).acked[&REACTOR_0], [waiter(2)]);
+        assert_eq!(receive_ack(&sender, 1, 1), PeerEvents::default());
+        sender.rewind();
+        assert_eq!(take_batches(&sender), []);
+    }
+
+    #[test]
+    fn acks_for_another_link_are_ignored() {
+        let sender = new_sender();
+        sender.send(REACTOR_0, batch(1), vec![waiter(0)]).unwrap();
+        let mut old_link_acks = BatchAcks::default();
+        old_link_acks.record(sender.link_id - 1, 0, 9);
+        assert_eq!(sender.handle_acks(&old_link_acks), PeerEvents::default());
+        assert_eq!(receive_ack(&sender, 0, 1).acked[&REACTOR_0], [waiter(0)]);
+    }
+
+    #[test]
+    fn peer_is_probed_when_acks_stall() {
+        let sender = new_sender();
+        assert!(!sender.should_probe());
+        for _ in 0..2 {
+            sender.send(REACTOR_0, batch(1), Vec::new()).unwrap();
+        }
+        assert!(!sender.should_probe());
+        take_batches(&sender);
+        assert!(sender.should_probe());
+        receive_ack(&sender, 0, 1);
+        assert!(!sender.should_probe());
+        assert!(sender.should_probe());
+        receive_ack(&sender, 0, 2);
+        sender.mark_suspect();
+        assert!(sender.should_probe());
+        assert!(!sender.should_probe());
+    }
+
+    #[test]
+    fn closing_returns_unacked_batches() {
+        let sender = new_sender();
+        sender.send(REACTOR_1, batch(1), vec![waiter(5)]).unwrap();
+        let unacked = &sender.close().unacked[&REACTOR_1];
+        assert_eq!((unacked.len(), &unacked[0].waiters), (1, &vec![waiter(5)]));
+        let mut topics = Vec::new();
+        let result = read_messages(&unacked[0].messages, MonotonicTime::NEVER, |received| {
+            topics.push(received.message.topic.to_owned());
+        });
+        assert_eq!((result, topics), (Ok(()), vec!["t".to_owned()]));
+        let returned = sender
+            .send(REACTOR_1, batch(1), vec![waiter(6)])
+            .unwrap_err();
+        assert_eq!(returned.messages, unacked[0].messages);
+        assert_eq!(returned.waiters, [waiter(6)]);
+        assert_eq!(take_batches(&sender), []);
+    }
+
+    #[test]
+    fn load_changes_are_reported() {
+        let sender = new_sender();
+        let half = CONGESTION_BYTES / 2;
+        let send = || sender.send(REACTOR_0, batch(half), Vec::new());
+        assert!(!sender.mark_unreachable().load_changed);
+        assert_eq!(
+            [send(), send()],
+            [Ok(Load::Normal), Ok(Load::CongestedUnreachable)]
+        );
+        // A large batch is sent on its own.
+        assert_eq!(take_batches(&sender), [(0, 1)]);
+        assert!(receive_ack(&sender, 0, 1).load_changed);
+        assert!(!receive_ack(&sender, 0, 2).load_changed);
+        assert_eq!([send(), send()], [Ok(Load::Normal), Ok(Load::Congested)]);
+        assert!(sender.mark_unreachable().load_changed);
+        assert!(!sender.mark_unreachable().load_changed);
+        assert!(receive_ack(&sender, 0, 2).load_changed);
+        assert_eq!(send(), Ok(Load::Congested));
+    }
+}

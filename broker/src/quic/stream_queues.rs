@@ -1,0 +1,201 @@
+//! Bounded outgoing queues for the data streams of one QUIC connection. A full queue blocks the
+//! sender, which applies backpressure to the reactor.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::demux::{Demux, StreamKey, StreamRef};
+use super::split::split_packets;
+
+/// Queued bytes per stream. A stream that the client does not read blocks the others only beyond
+/// this.
+const MAX_STREAM_BYTES: usize = 64 * 1024;
+/// Queued bytes across all streams of the connection.
+const MAX_TOTAL_BYTES: usize = 256 * 1024;
+/// Queued chunks per stream, however small.
+const MAX_STREAM_CHUNKS: usize = 256;
+const PUBLISH_TYPE: u8 = 3;
+
+/// The queues, allocated on first use because most clients open no data stream.
+pub(super) enum LazyStreamQueues {
+    Unused(mpsc::Sender<Infallible>),
+    Active(Box<StreamQueues>),
+    Closed,
+}
+
+pub(super) struct StreamQueues {
+    pub(super) demux: Demux,
+    senders: HashMap<StreamKey, StreamSender>,
+    total_budget: Arc<Semaphore>,
+    /// Cloned into each receiver. The channel closes when all clones are dropped, which signals
+    /// that every stream has finished.
+    stream_guard: mpsc::Sender<Infallible>,
+}
+
+/// The sending end of one stream's queue, bounded in bytes.
+#[derive(Clone)]
+pub(super) struct StreamSender {
+    queue: mpsc::Sender<QueuedChunk>,
+    stream_budget: Arc<Semaphore>,
+    total_budget: Arc<Semaphore>,
+}
+
+/// One or more complete packets queued for a stream.
+pub(super) struct QueuedChunk {
+    pub(super) bytes: Bytes,
+    /// Whether any of the packets is not a PUBLISH.
+    pub(super) has_responses: bool,
+    _permits: [OwnedSemaphorePermit; 2],
+}
+
+pub(super) struct StreamReceiver {
+    pub(super) queue: mpsc::Receiver<QueuedChunk>,
+    _stream_guard: mpsc::Sender<Infallible>,
+}
+
+/// Consecutive packets for the same stream, as a range of the input.
+pub(super) struct Batch {
+    /// `None` for the control stream.
+    pub(super) sender: Option<StreamSender>,
+    pub(super) range: Range<usize>,
+    pub(super) has_responses: bool,
+    target: StreamRef,
+}
+
+impl LazyStreamQueues {
+    /// Returns the queues, creating them if necessary, or `None` once closed.
+    pub(super) fn get_or_init(
+        &mut self,
+        new_demux: impl FnOnce() -> Demux,
+    ) -> Option<&mut StreamQueues> {
+        if let Self::Unused(stream_guard) = self {
+            *self = Self::Active(Box::new(StreamQueues::new(
+                new_demux(),
+                stream_guard.clone(),
+            )));
+        }
+        self.get()
+    }
+
+    pub(super) fn get(&mut self) -> Option<&mut StreamQueues> {
+        match self {
+            Self::Active(queues) => Some(queues),
+            Self::Unused(_) | Self::Closed => None,
+        }
+    }
+}
+
+impl StreamQueues {
+    fn new(demux: Demux, stream_guard: mpsc::Sender<Infallible>) -> Self {
+        Self {
+            demux,
+            senders: HashMap::new(),
+            total_budget: Arc::new(Semaphore::new(MAX_TOTAL_BYTES)),
+            stream_guard,
+        }
+    }
+
+    pub(super) fn open(&mut self, key: StreamKey) -> StreamReceiver {
+        let (queue, receiver) = mpsc::channel(MAX_STREAM_CHUNKS);
+        let sender = StreamSender {
+            queue,
+            stream_budget: Arc::new(Semaphore::new(MAX_STREAM_BYTES)),
+            total_budget: Arc::clone(&self.total_budget),
+        };
+        self.demux.open(key);
+        self.senders.insert(key, sender);
+        StreamReceiver {
+            queue: receiver,
+            _stream_guard: self.stream_guard.clone(),
+        }
+    }
+
+    /// Records that the client has finished sending on the stream.
+    pub(super) fn half_close(&mut self, key: StreamKey) {
+        self.demux.half_close(key);
+        self.close_finished();
+    }
+
+    /// Removes a stream that the client no longer reads. Returns whether it had unanswered requests
+    /// or unacknowledged messages.
+    pub(super) fn close(&mut self, key: StreamKey) -> bool {
+        self.senders.remove(&key);
+        self.demux.close(key)
+    }
+
+    /// Closes the half-closed streams that have no responses outstanding.
+    pub(super) fn close_finished(&mut self) {
+        let demux = &mut self.demux;
+        self.senders.retain(|key, _| {
+            let is_done = demux.is_done(*key);
+            if is_done {
+                demux.close(*key);
+            }
+            !is_done
+        });
+    }
+
+    /// Groups the complete packets at the start of `bytes` by stream. Also returns their total
+    /// length.
+    pub(super) fn route_packets(&mut self, bytes: &[u8]) -> (Vec<Batch>, usize) {
+        let mut batches: Vec<Batch> = Vec::new();
+        let (consumed, error) = split_packets(bytes, usize::MAX, |frame, packet| {
+            let target = self.demux.route(frame);
+            let is_response = frame.first_byte >> 4 != PUBLISH_TYPE;
+            match batches.last_mut() {
+                Some(last) if last.target == target => {
+                    last.range.end += packet.len();
+                    last.has_responses |= is_response;
+                }
+                last => {
+                    let start = last.map_or(0, |last| last.range.end);
+                    let sender = match target {
+                        StreamRef::Control => None,
+                        StreamRef::Data(key) => self.senders.get(&key).cloned(),
+                    };
+                    batches.push(Batch {
+                        sender,
+                        range: start..start + packet.len(),
+                        has_responses: is_response,
+                        target,
+                    });
+                }
+            }
+            Ok::<_, Infallible>(())
+        });
+        assert_eq!(error, None, "reactor sent a malformed packet");
+        self.close_finished();
+        (batches, consumed)
+    }
+}
+
+impl StreamSender {
+    /// Queues `bytes`, waiting for capacity. Returns them if the stream has closed.
+    pub(super) async fn send(&self, bytes: Bytes, has_responses: bool) -> Result<(), Bytes> {
+        let (stream_bytes, total_bytes) = (
+            bytes.len().min(MAX_STREAM_BYTES),
+            bytes.len().min(MAX_TOTAL_BYTES),
+        );
+        let stream_permit = Arc::clone(&self.stream_budget)
+            .acquire_many_owned(stream_bytes as u32)
+            .await;
+        let total_permit = Arc::clone(&self.total_budget)
+            .acquire_many_owned(total_bytes as u32)
+            .await;
+        let (Ok(stream_permit), Ok(total_permit)) = (stream_permit, total_permit) else {
+            return Err(bytes);
+        };
+        let chunk = QueuedChunk {
+            bytes,
+            has_responses,
+            _permits: [stream_permit, total_permit],
+        };
+        let result = self.queue.send(chunk).await;
+        result.map_err(|error| error.0.bytes)
+    }
+}

@@ -1,0 +1,262 @@
+//! Checkpoints persistent sessions: commits their message log cursors and in-flight QoS 2 state to
+//! the cluster state, so that they can resume on another node.
+
+use quorate_model::mutant::Mutant;
+use quorate_model::session::{Cursor, SessionCheckpoint};
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_mqtt::message::SessionNumber;
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{AckToken, Input, LogPosition};
+
+use super::Reactor;
+use crate::deadlines::Timer;
+use crate::persistent_session::{PendingPubcomp, PersistentSession, ReadState};
+use crate::proposals::Continuation;
+use crate::session_table::SessionKey;
+
+/// Messages delivered since the last checkpoint are delivered again if this node fails.
+const CHECKPOINT_INTERVAL_MS: u64 = 500;
+const IDLE_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
+/// A session that receives nothing is checkpointed once its committed cursor lags by this many
+/// messages, because the log cannot be trimmed past that cursor.
+const MAX_IDLE_CURSOR_LAG: u64 = 65_536;
+
+impl Reactor {
+    /// Includes the session in the next periodic checkpoint.
+    pub(super) fn schedule_checkpoint(&mut self, session: SessionKey) {
+        let entry = &mut self.sessions[session];
+        let number = entry.session.number();
+        if let Some(persistent) = &mut entry.persistent
+            && !std::mem::replace(&mut persistent.is_checkpoint_scheduled, true)
+        {
+            self.log.scheduled_checkpoints.push((session, number));
+        }
+        self.arm_checkpoint_timer();
+    }
+
+    fn arm_checkpoint_timer(&mut self) {
+        if !std::mem::replace(&mut self.log.is_checkpoint_timer_armed, true) {
+            let deadline = self.now.plus_millis(CHECKPOINT_INTERVAL_MS);
+            self.deadlines.add(deadline, Timer::Checkpoint);
+        }
+    }
+
+    /// Checkpoints the session in this turn, because a response to its client depends on it.
+    pub(super) fn schedule_urgent_checkpoint(&mut self, session: SessionKey) {
+        let number = self.sessions.session_number(session);
+        self.log.urgent_checkpoints.push((session, number));
+    }
+
+    pub(super) fn run_urgent_checkpoints(&mut self) {
+        for (session, number) in std::mem::take(&mut self.log.urgent_checkpoints) {
+            let entry = self.sessions.get(session);
+            if entry.is_some_and(|entry| entry.session.number() == number) {
+                self.checkpoint_session(session);
+            }
+        }
+    }
+
+    pub(super) fn on_checkpoint_timer(&mut self) {
+        self.log.is_checkpoint_timer_armed = false;
+        for (session, number) in std::mem::take(&mut self.log.scheduled_checkpoints) {
+            let entry = self.sessions.get_mut(session);
+            let entry = entry.filter(|entry| entry.session.number() == number);
+            let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
+                continue;
+            };
+            persistent.is_checkpoint_scheduled = false;
+            if self.checkpoint_session(session) {
+                self.schedule_checkpoint(session);
+            }
+        }
+    }
+
+    /// Checkpoints sessions whose committed cursors are unknown or far behind, and sets the timer
+    /// for the next run.
+    pub(super) fn checkpoint_idle_sessions(&mut self) {
+        let deadline = self.now.plus_millis(IDLE_CHECKPOINT_INTERVAL_MS);
+        self.deadlines.add(deadline, Timer::IdleCheckpoint);
+        for session in self.sessions.keys() {
+            let Some(persistent) = &self.sessions[session].persistent else {
+                continue;
+            };
+            let read_offsets = persistent.next_offsets(&self.log.dispatched);
+            let is_far_behind = |cursor: &Cursor| {
+                let read_offset = read_offsets[usize::from(cursor.shard)];
+                read_offset.get().saturating_sub(cursor.next.get()) > MAX_IDLE_CURSOR_LAG
+            };
+            let committed = &persistent.last_checkpoint.cursors;
+            if committed.is_empty() || committed.iter().any(is_far_behind) {
+                self.checkpoint_session(session);
+            }
+        }
+    }
+
+    /// Proposes a checkpoint if the session's state has changed since the last one. Returns whether
+    /// a cursor still trails the read offset, so that another checkpoint will be needed.
+    fn checkpoint_session(&mut self, session: SessionKey) -> bool {
+        let entry = &mut self.sessions[session];
+        let number = entry.session.number();
+        let (client, epoch) = (entry.session.client_id().clone(), entry.epoch);
+        let Some(persistent) = &mut entry.persistent else {
+            return false;
+        };
+        let read_offsets = persistent.next_offsets(&self.log.dispatched);
+        let (checkpoint_id, mut cursors) = entry.session.checkpoint(&read_offsets);
+        persistent.carry_over_sent_offsets(&mut cursors);
+        for (cursor, read_offset) in cursors.iter_mut().zip(&read_offsets) {
+            if self.shared.is_mutant(Mutant::EarlyCheckpoint) {
+                cursor.next = read_offset.next();
+            }
+            if self.shared.is_mutant(Mutant::OmitQos2Receipts) {
+                cursor.received.clear();
+            }
+        }
+        let mut cursor_offsets = cursors.iter().zip(&read_offsets);
+        let has_unacked = cursor_offsets.any(|(cursor, read_offset)| cursor.next < *read_offset);
+        let awaiting_rel = entry.session.awaiting_rel();
+        let checkpoint = SessionCheckpoint {
+            cursors,
+            awaiting_rel: awaiting_rel.into_iter().map(PacketId::get).collect(),
+        };
+        if checkpoint != persistent.last_checkpoint {
+            persistent.last_checkpoint.clone_from(&checkpoint);
+            persistent.last_checkpoint_seq = checkpoint_id;
+            let command = Command::CommitCursors {
+                client,
+                epoch,
+                checkpoint,
+            };
+            let continuation = Continuation::Checkpoint {
+                session,
+                session_number: number,
+                checkpoint_seq: checkpoint_id,
+            };
+            self.propose(command, continuation);
+        }
+        has_unacked
+    }
+
+    /// Completes the PUBRELs that waited for this checkpoint, or retries it if it failed.
+    pub(super) fn on_checkpoint_result(
+        &mut self,
+        session: SessionKey,
+        number: SessionNumber,
+        checkpoint_id: u32,
+        reply: Option<&Reply>,
+    ) {
+        let entry = self.sessions.get_mut(session);
+        let entry = entry.filter(|entry| entry.session.number() == number);
+        let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
+            return;
+        };
+        if reply != Some(&Reply::Done) {
+            // The epoch or incarnation has changed. Clearing the last checkpoint forces a new one.
+            persistent.last_checkpoint.cursors.clear();
+            return self.schedule_checkpoint(session);
+        }
+        let is_committed = |release: &mut PendingPubcomp| release.checkpoint_seq <= checkpoint_id;
+        let released: Vec<PendingPubcomp> = persistent
+            .pending_pubcomps
+            .extract_if(.., is_committed)
+            .collect();
+        let output = self.drive_session(session, Input::CheckpointCommitted(checkpoint_id));
+        self.on_session_output(session, output);
+        for PendingPubcomp {
+            ack_token, reason, ..
+        } in released
+        {
+            let entry = self.sessions.get(session);
+            if entry.is_some_and(|entry| entry.session.number() == number) {
+                self.release_in_log(session, ack_token, reason);
+            }
+        }
+    }
+
+    /// Handles a PUBREL. If a checkpoint lists the packet ID, a new one must commit before the
+    /// PUBCOMP is sent, because the client could then reuse the ID on another node.
+    pub(super) fn on_pubrel(
+        &mut self,
+        session: SessionKey,
+        ack_token: AckToken,
+        reason: ReasonCode,
+    ) {
+        let is_checkpointed = |persistent: &PersistentSession| {
+            persistent
+                .last_checkpoint
+                .awaiting_rel
+                .contains(&ack_token.packet_id().get())
+        };
+        if !self.sessions[session]
+            .persistent
+            .as_deref()
+            .is_some_and(is_checkpointed)
+        {
+            return self.release_in_log(session, ack_token, reason);
+        }
+        self.checkpoint_session(session);
+        if let Some(persistent) = &mut self.sessions[session].persistent {
+            persistent.pending_pubcomps.push(PendingPubcomp {
+                checkpoint_seq: persistent.last_checkpoint_seq,
+                ack_token,
+                reason,
+            });
+        }
+    }
+
+    /// Stops reading for a client that has disconnected, and checkpoints its session. Each shard is
+    /// rewound to its first message in `deferred`, which the client has not received.
+    pub(super) fn stop_log_reads(&mut self, session: SessionKey, deferred: &[LogPosition]) {
+        let entry = &mut self.sessions[session];
+        let Some(persistent) = &mut entry.persistent else {
+            return;
+        };
+        let read_offsets = persistent.next_offsets(&self.log.dispatched);
+        for (shard, read_offset) in read_offsets.into_iter().enumerate() {
+            let mut deferred = deferred.iter();
+            let deferred = deferred.find(|position| usize::from(position.shard) == shard);
+            let next = deferred.map_or(read_offset, |position| position.offset.min(read_offset));
+            persistent.read_states[shard] = ReadState::catching_up(next);
+        }
+        persistent.resume_merge = None;
+        self.log.cancel_catch_up(session);
+        persistent.is_going_offline = true;
+        self.checkpoint_session(session);
+        self.leave_session_when_settled(session);
+    }
+
+    /// Marks a disconnected session as offline in the cluster, once none of its QoS 2 publishes is
+    /// in flight. The next owner must know for each of them whether it was delivered.
+    pub(super) fn leave_session_when_settled(&mut self, session: SessionKey) {
+        if let Some(entry) = self.sessions.get_mut(session)
+            && entry.connection.is_none()
+            && !entry.session.has_pending_qos2()
+            && let Some(persistent) = &mut entry.persistent
+            && std::mem::take(&mut persistent.is_going_offline)
+        {
+            self.checkpoint_session(session);
+            self.propose_leave_session(session);
+        }
+    }
+
+    fn propose_leave_session(&mut self, session: SessionKey) {
+        let entry = &self.sessions[session];
+        let leave = Command::LeaveSession {
+            client: entry.session.client_id().clone(),
+            epoch: entry.epoch,
+            expiry_s: Some(entry.session.session_expiry_s()),
+        };
+        self.propose_for_session(session, leave, Continuation::Nothing);
+    }
+
+    /// A reclaim marks the client as connected, so mark it as offline again if it is.
+    pub(super) fn leave_session_after_reclaim(&mut self, session: SessionKey) {
+        let entry = &mut self.sessions[session];
+        if let Some(persistent) = &mut entry.persistent {
+            persistent.is_going_offline = true;
+            self.leave_session_when_settled(session);
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! Closes connections, removes sessions and drains the reactor for shutdown. Also runs the
+//! reactor's timers, including keep-alive and session expiry.
+
+use std::net::Shutdown;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_mqtt::message::Message;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{DisconnectReason, Input};
+use quorate_mqtt::time::MonotonicTime;
+
+use super::{Phase, Reactor};
+use crate::connection::{Connection, ConnectionKey};
+use crate::deadlines::Timer;
+use crate::proposals::release_cost;
+use crate::session_table::SessionKey;
+
+/// How long a closing connection stays open for the client to read its final packets.
+const LINGER_MS: u64 = 2_000;
+/// How long backpressure or a rate limit may delay the remaining input of a failed socket.
+const FAILED_SOCKET_GRACE_MS: u64 = 2_000;
+
+impl Reactor {
+    /// Closes a connection gracefully: the session is detached at once, and the socket is closed
+    /// after the remaining output has been sent.
+    pub(super) fn close_connection(&mut self, key: ConnectionKey) {
+        let linger_ms = match self.is_draining {
+            true => self.shared.config.drain_timeout.as_millis() as u64,
+            false => LINGER_MS,
+        };
+        let deadline = self.now.plus_millis(linger_ms);
+        let Some(connection) = self.connection(key) else {
+            return;
+        };
+        let closing = Phase::Closing {
+            is_write_shut_down: false,
+            deadline,
+        };
+        let previous_phase = std::mem::replace(&mut connection.phase, closing);
+        connection.input = Vec::new();
+        let has_final_output = connection.output.is_some() || connection.layers.is_some();
+        if let Some(layers) = &mut connection.layers {
+            layers.close();
+        }
+        self.clear_partial_packet_usage(key);
+        let sequencer = &mut self.connections[key.slot].sequencer;
+        sequencer.clear(&mut self.backlog_budget);
+        if has_final_output {
+            self.mark_dirty(key);
+            self.deadlines.add(deadline, Timer::Connection(key));
+        } else {
+            // Nothing is left to send. MQTT 3 has no server-side DISCONNECT.
+            self.drop_connection(key);
+        }
+        if let Phase::Connected(session) = previous_phase {
+            self.detach_session(session);
+        }
+    }
+
+    /// Handles a reset or a failed write. Input that has already arrived may end in a DISCONNECT,
+    /// so a client with a session is read until EOF or [`FAILED_SOCKET_GRACE_MS`] has passed.
+    /// Repeated calls do not extend that time.
+    pub(super) fn on_socket_error(&mut self, key: ConnectionKey) {
+        let connection = self.connection(key);
+        let Some(connection) = connection.filter(|connection| connection.session().is_some())
+        else {
+            return self.abort_connection(key);
+        };
+        if !std::mem::replace(&mut connection.has_failed, true) {
+            // Force EOF after the buffered input: some write errors leave the socket open.
+            let _ = connection.socket.shutdown(Shutdown::Both);
+            connection.is_half_closed = true;
+            self.readable.push(key);
+            let deadline = self.now.plus_millis(FAILED_SOCKET_GRACE_MS);
+            self.deadlines.add(deadline, Timer::FailedSocket(key));
+        }
+        self.unblock_failed_socket(key);
+    }
+
+    /// Closes a connection without sending anything more. Queued packets are still handled first.
+    pub(super) fn abort_connection(&mut self, key: ConnectionKey) {
+        if self.defer_close(key) {
+            return;
+        }
+        let Some(connection) = self.connection(key) else {
+            return;
+        };
+        let session = connection.session();
+        self.drop_connection(key);
+        if let Some(session) = session {
+            self.detach_session(session);
+        }
+    }
+
+    /// Removes the connection and closes its socket. Does not detach its session.
+    pub(super) fn drop_connection(&mut self, key: ConnectionKey) {
+        if self.connection(key).is_none() {
+            return;
+        }
+        let mut connection = self.connections.remove(key.slot);
+        connection.sequencer.clear(&mut self.backlog_budget);
+        // Closing deregisters the socket only if no other handle to it is open.
+        let _ = self.poll.registry().deregister(&mut connection.socket);
+        self.clear_partial_packet_usage(key);
+        self.decrement_connection_counts(&connection);
+    }
+
+    pub(super) fn decrement_connection_counts(&self, connection: &Connection) {
+        // QUIC listeners count their own connections.
+        if !connection.socket.is_bridge() {
+            self.shared.listeners[usize::from(connection.listener)].remove_connection();
+        }
+        let metrics = &self.shared.metrics;
+        metrics.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Tells a session that its connection has closed, which may end the session.
+    fn detach_session(&mut self, session: SessionKey) {
+        let clients = &self.shared.metrics.clients;
+        clients.fetch_sub(1, Ordering::Relaxed);
+        self.set_session_connection(session, None);
+        let entry = &mut self.sessions[session];
+        entry.reauthentication = None;
+        let number = self.sessions.session_number(session);
+        let output = self.drive_session(session, Input::Closed);
+        self.on_session_output(session, output);
+        let entry = self.sessions.get(session);
+        if entry.is_some_and(|entry| entry.session.number() == number) {
+            self.tick_session(session);
+        }
+    }
+
+    /// Runs the session's due timeouts and schedules its next timer.
+    pub(super) fn tick_session(&mut self, session: SessionKey) {
+        let number = self.sessions.session_number(session);
+        let connection = self.sessions[session].connection;
+        let connection = connection.and_then(|key| self.connection(key));
+        if let Some(connection) =
+            connection.filter(|connection| connection.is_paused || connection.sequencer.is_closed())
+        {
+            // The connection is not being read, so PINGREQs go unseen: extend the keep-alive.
+            let key = connection.key;
+            self.extend_keep_alive(key);
+        }
+        loop {
+            let entry = self.sessions.get(session);
+            let Some(entry) = entry.filter(|entry| entry.session.number() == number) else {
+                return;
+            };
+            if entry.session.next_timeout() > self.now {
+                break;
+            }
+            let output = self.drive_session(session, Input::Tick);
+            self.on_session_output(session, output);
+        }
+        self.arm_session_timer(session);
+    }
+
+    /// Ensures that a timer fires no later than the session's next timeout.
+    pub(super) fn arm_session_timer(&mut self, session: SessionKey) {
+        let entry = &mut self.sessions[session];
+        if let Some(deadline) = entry.arm_timer(self.now) {
+            let number = entry.session.number();
+            self.deadlines
+                .add(deadline, Timer::session(session, number));
+        }
+    }
+
+    pub(super) fn run_expired_timers(&mut self) {
+        while let Some(timers) = self.deadlines.take_expired(self.now) {
+            for timer in timers {
+                match timer {
+                    Timer::Connection(key) => self.on_connection_timer(key),
+                    Timer::ResyncRetry => self.on_resync_retry_timer(),
+                    Timer::SessionHandover(key) => self.claim_after_handover(key),
+                    Timer::Checkpoint => self.on_checkpoint_timer(),
+                    Timer::IdleCheckpoint => self.checkpoint_idle_sessions(),
+                    Timer::GroupFetch => self.on_group_timer(),
+                    Timer::RateLimit(key) => self.on_rate_limit_timer(key),
+                    Timer::DeferredClose(key) => self.flush_backlog(key),
+                    Timer::FailedSocket(key) => self.abort_connection(key),
+                    Timer::Listener(listener) => {
+                        self.on_accept_timer(usize::from(listener));
+                    }
+                    Timer::ResumeMerge(key, _) => {
+                        let entry = self.sessions.get(key);
+                        let number = entry.map(|entry| entry.session.number());
+                        if number.is_some_and(|number| timer == Timer::resume_merge(key, number)) {
+                            self.on_merge_timeout(key);
+                        }
+                    }
+                    Timer::Session(key, _) => {
+                        let Some(entry) = self.sessions.get_mut(key) else {
+                            continue;
+                        };
+                        if timer == Timer::session(key, entry.session.number()) {
+                            entry.next_timer = MonotonicTime::NEVER;
+                            self.tick_session(key);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Enforces the deadline of the connection's current phase. Timers are never cancelled, so this
+    /// one may be stale.
+    fn on_connection_timer(&mut self, key: ConnectionKey) {
+        let now = self.now;
+        let Some(connection) = self.connection(key) else {
+            return;
+        };
+        match connection.phase {
+            Phase::AwaitingConnect { deadline } if deadline <= now => self.drop_connection(key),
+            Phase::Authenticating(ref authenticating) if authenticating.pending.deadline <= now => {
+                self.on_authentication_timeout(key);
+            }
+            Phase::Claiming(ref pending) if pending.deadline <= now => {
+                self.on_claim_unresolved(key);
+            }
+            Phase::Closing { deadline, .. } if deadline <= now => self.drop_connection(key),
+            Phase::AwaitingConnect { .. }
+            | Phase::Closing { .. }
+            | Phase::Migrating { .. }
+            | Phase::Authenticating(_)
+            | Phase::Claiming(_)
+            | Phase::Connected(_) => {}
+        }
+    }
+
+    /// Removes an ended session and its subscriptions, and releases its claim in the cluster.
+    pub(super) fn remove_session(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
+        let entry = &mut self.sessions[session];
+        let cost = match entry.persistent {
+            Some(_) => release_cost(entry.filters.len(), entry.filters.bytes()),
+            None => 0,
+        };
+        let filters = entry.filters.take();
+        for filter in filters {
+            self.remove_from_router(session, filter);
+        }
+        self.log.cancel_catch_up(session);
+        self.log.echoes.remove(session);
+        let mut entry = self.sessions.remove(session);
+        let sessions = &self.shared.metrics.sessions;
+        sessions.fetch_sub(1, Ordering::Relaxed);
+        self.release_claim(&entry, will, cost);
+        let postponed = entry
+            .persistent
+            .as_mut()
+            .map(|persistent| &mut persistent.deferred_commands);
+        for (_, continuation) in postponed.map(std::mem::take).unwrap_or_default() {
+            self.on_no_reply(continuation);
+        }
+    }
+
+    /// Disconnects every connected client, after handling its queued packets.
+    pub(super) fn disconnect_all(&mut self, reason: ReasonCode) {
+        let shared = Arc::clone(&self.shared);
+        let disconnect = DisconnectReason {
+            server_reference: shared.config.server_reference.as_deref(),
+            ..DisconnectReason::new(reason)
+        };
+        for session in self.sessions.keys() {
+            if let Some(key) = self
+                .sessions
+                .get(session)
+                .and_then(|entry| entry.connection)
+            {
+                self.flush_backlog(key);
+            }
+        }
+        for session in self.sessions.keys() {
+            if self.sessions[session].connection.is_some() {
+                let output = self.drive_session(session, Input::Disconnect(disconnect));
+                self.on_session_output(session, output);
+            }
+        }
+    }
+
+    /// Starts shutdown: stops accepting connections and disconnects all clients.
+    pub(super) fn drain(&mut self) {
+        self.is_draining = true;
+        for mut listener in std::mem::take(&mut self.listeners) {
+            let _ = self.poll.registry().deregister(&mut listener.socket);
+        }
+        self.disconnect_all(ReasonCode::ServerShuttingDown);
+        let unestablished: Vec<ConnectionKey> = self
+            .connections
+            .iter()
+            .filter(|(_, connection)| !matches!(connection.phase, Phase::Closing { .. }))
+            .map(|(_, connection)| connection.key)
+            .collect();
+        for key in unestablished {
+            self.drop_connection(key);
+        }
+    }
+}

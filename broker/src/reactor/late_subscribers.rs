@@ -1,0 +1,65 @@
+//! Closes the race between publishing a retained message and subscribing on another node.
+//!
+//! A node that subscribes after the message was forwarded, but before it was committed, misses the
+//! live copy and may not find the retained one. After the commit, the message is forwarded to such
+//! nodes.
+
+use std::sync::Arc;
+
+use quorate_model::retained::QoS;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+
+use super::Reactor;
+use crate::pending_retained::content_hash;
+use crate::proposals::ForwardedTo;
+
+impl Reactor {
+    /// Forwards the newly committed retained messages to nodes that have subscribed since they were
+    /// published.
+    pub(super) fn forward_to_late_subscribers(&mut self) {
+        for (topic, forwarded_to) in self.forwarding.take_committed_retains() {
+            // If a newer message on the topic is in flight, that one will be forwarded instead.
+            if !self.shared.proposals.is_retain_pending(&topic) {
+                self.forward_late_retained(&topic, &forwarded_to);
+            }
+        }
+    }
+
+    fn forward_late_retained(&mut self, topic_name: &TopicName, forwarded_to: &ForwardedTo) {
+        let shared = Arc::clone(&self.shared);
+        let topic = topic_name.as_str();
+        let mut retained = None;
+        shared
+            .control
+            .view(&mut |view| retained = view.retained(topic_name).cloned());
+        let message = retained.map(|retained| retained.message);
+        if message
+            .as_ref()
+            .map(|message| content_hash(&message.payload))
+            != forwarded_to.payload_hash
+        {
+            // Another node has replaced the message and forwards its own.
+            return;
+        }
+        let (qos, expires) = message.as_ref().map_or((QoS::AtMostOnce, None), |message| {
+            (message.qos, message.expires)
+        });
+        self.forwarding
+            .find_destinations(&shared, &shared.router(), (topic, qos), None);
+        if !self.forwarding.keep_late_destinations(forwarded_to) {
+            return;
+        }
+        let meta = MessageMeta {
+            qos,
+            retain: true,
+            expires: self.monotonic_expiry(expires),
+            publisher: None,
+        };
+        let (properties, payload) = message.as_ref().map_or((&[][..], &[][..]), |message| {
+            (&message.properties, &message.payload)
+        });
+        let message_ref = MessageRef::new(meta, topic, properties, payload);
+        self.forward(&message_ref, None, None);
+    }
+}

@@ -1,0 +1,423 @@
+//! Delivers messages from the message log to connected persistent sessions.
+//!
+//! For each shard, a session either shares the node's reads of the tail (the newest messages) or
+//! catches up through separate reads:
+//!
+//! ```text
+//! connect --> catching up --near the tail--> joining --covered by a tail batch--> tailing
+//!                  ^                                                                 |
+//!                  `------------------ session's queue was full ---------------------'
+//! ```
+
+use std::sync::Arc;
+
+use quorate_model::ids::{Offset, Timestamp};
+use quorate_model::message_log::{FetchedMessage, MessageBatch};
+use quorate_model::session::client_id::ClientId;
+use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::session::{DeliveryOutcome, LogPosition};
+
+use super::Reactor;
+use super::log_append::AppendQueue;
+use crate::connection::ConnectionKey;
+use crate::mailbox::ReactorEvent;
+use crate::message_log::{CatchUpCursor, CatchUpQueue, Echoes, Record, TailBatch};
+use crate::persistent_session::ReadState;
+use crate::routing::{LogOrigin, Recipients, Target};
+use crate::session_table::SessionKey;
+
+/// Bounds the work of one reactor turn. The rest of a catch-up response is read again.
+const MAX_CATCH_UP_DELIVERIES: usize = 32_768;
+
+/// A reactor's state for reading, appending to and checkpointing the message log.
+#[derive(Debug, Default)]
+pub(super) struct LogState {
+    /// For each shard, the offset before which all messages have been delivered to tailing
+    /// sessions.
+    pub(super) dispatched: Vec<Offset>,
+    /// Sessions that are joining the tail, by shard.
+    joining: Vec<Vec<(SessionKey, SessionNumber)>>,
+    /// Sessions that lag behind the tail, by shard.
+    catch_up: Vec<CatchUpQueue<SessionKey>>,
+    pub(super) echoes: Echoes,
+    /// Appends held back to preserve their order, by shard.
+    pub(super) append_queues: Vec<AppendQueue>,
+    /// Sessions to include in the next periodic checkpoint.
+    pub(super) scheduled_checkpoints: Vec<(SessionKey, SessionNumber)>,
+    /// Sessions to checkpoint in this turn.
+    pub(super) urgent_checkpoints: Vec<(SessionKey, SessionNumber)>,
+    pub(super) is_checkpoint_timer_armed: bool,
+    /// The shard whose tail batch is being delivered.
+    delivering_shard: Option<u8>,
+    /// Sessions that resume reading `delivering_shard` once its batch is finished.
+    postponed_reads: Vec<(SessionKey, SessionNumber)>,
+    /// Connects that wait until the log's end offsets are known.
+    pub(super) awaiting_log_ends: Vec<ConnectionKey>,
+    /// Read results held back while this node is fenced, when other nodes may own its sessions.
+    pub(super) withheld_events: Vec<ReactorEvent>,
+    /// Connects that wait for another node to hand over their session.
+    pub(super) awaiting_handover: Vec<(ClientId, ConnectionKey)>,
+}
+
+/// A message decoded from the log.
+pub(crate) struct LoggedMessage<'a> {
+    pub(crate) message: MessageRef<'a>,
+    pub(super) origin: LogOrigin,
+    pub(crate) stamp: LogStamp,
+}
+
+/// A message's position in the log and the time at which it was appended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogStamp {
+    pub(crate) position: LogPosition,
+    pub(crate) time: Timestamp,
+}
+
+impl LogState {
+    pub(super) fn init_shards(&mut self, shard_count: usize) {
+        self.dispatched.resize(shard_count, Offset::default());
+        self.joining.resize_with(shard_count, Vec::new);
+        self.append_queues
+            .resize_with(shard_count, AppendQueue::default);
+        self.catch_up.resize_with(shard_count, CatchUpQueue::new);
+    }
+
+    /// Must be called when a session is removed or its cursors are reset.
+    pub(super) fn cancel_catch_up(&mut self, session: SessionKey) {
+        for queue in &mut self.catch_up {
+            queue.remove(session);
+        }
+    }
+}
+
+impl Reactor {
+    /// Starts or resumes reading all shards for a connected persistent session.
+    pub(super) fn continue_log_reads(&mut self, session: SessionKey) {
+        for shard in 0..self.log.dispatched.len() {
+            self.continue_shard_read(session, shard as u8);
+        }
+    }
+
+    /// Restarts the session's reads after a reclaim, so that they require a core that has applied
+    /// the new claim.
+    pub(super) fn restart_log_reads(&mut self, session: SessionKey) {
+        if let Some(persistent) = &mut self.sessions[session].persistent {
+            let read_offsets = persistent.next_offsets(&self.log.dispatched);
+            persistent.read_states = read_offsets
+                .into_iter()
+                .map(ReadState::catching_up)
+                .collect();
+            persistent.resume_merge = None;
+            self.log.cancel_catch_up(session);
+            self.continue_log_reads(session);
+        }
+    }
+
+    /// Moves a stopped reader to the tail if it is close enough, or else to the catch-up queue.
+    fn continue_shard_read(&mut self, session: SessionKey, shard: u8) {
+        let entry = &mut self.sessions[session];
+        let (number, claimed_at) = (entry.session.number(), entry.epoch.revision());
+        if self.log.delivering_shard == Some(shard) {
+            // The session may have skipped a message of the current batch, so it must not join
+            // midway.
+            return self.log.postponed_reads.push((session, number));
+        }
+        let is_connected = entry.connection.is_some();
+        let Some(persistent) = entry.persistent.as_mut().filter(|_| is_connected) else {
+            return;
+        };
+        let read_state = &mut persistent.read_states[usize::from(shard)];
+        let ReadState::CatchingUp {
+            next,
+            is_queued: false,
+        } = *read_state
+        else {
+            return;
+        };
+        let tail = &self.shared.log.shards()[usize::from(shard)].tail;
+        if tail.is_near(next) {
+            *read_state = ReadState::JoiningTail(next);
+            self.log.joining[usize::from(shard)].push((session, number));
+            if let Some(request) = tail.join(next, claimed_at) {
+                self.shared.send_tail_fetch(shard, request);
+            }
+            return;
+        }
+        self.queue_catch_up(session, shard, next);
+    }
+
+    fn queue_catch_up(&mut self, session: SessionKey, shard: u8, next: Offset) {
+        let entry = &mut self.sessions[session];
+        let Some(persistent) = &mut entry.persistent else {
+            return;
+        };
+        let is_queued = true;
+        persistent.read_states[usize::from(shard)] = ReadState::CatchingUp { next, is_queued };
+        let cursor = CatchUpCursor {
+            client: entry.session.client_id().clone(),
+            offset: next,
+            claimed_at: entry.epoch.revision(),
+        };
+        self.log.catch_up[usize::from(shard)].push(session, cursor);
+    }
+
+    /// Runs at the end of a turn, so that the sessions queued during the turn share a read.
+    pub(super) fn start_catch_up_reads(&mut self) {
+        for (shard, queue) in (0..).zip(&mut self.log.catch_up) {
+            if let Some(read) = queue.start_read(shard) {
+                self.shared.send_catch_up_read(self.number, read);
+            }
+        }
+    }
+
+    /// Delivers a batch read from a shard's tail, then advances the sessions that are joining it.
+    pub(super) fn on_tail_batch(&mut self, batch: &Arc<TailBatch>) {
+        self.open_log();
+        let shard = usize::from(batch.shard);
+        self.log.delivering_shard = Some(batch.shard);
+        for fetched in batch.batch.messages() {
+            self.route_tail_message(batch, &fetched);
+            let dispatched = &mut self.log.dispatched[shard];
+            *dispatched = fetched.offset.next().max(*dispatched);
+            if self.needs_early_flush {
+                self.flush_large_outputs();
+            }
+        }
+        self.log.delivering_shard = None;
+        let end = batch.batch.next;
+        let dispatched = batch.tail_offset.max(self.log.dispatched[shard]);
+        self.log.dispatched[shard] = dispatched;
+        let tail = &self.shared.log.shards()[shard].tail;
+        let (mut merged, mut lagging) = (Vec::new(), Vec::new());
+        for (session, number) in std::mem::take(&mut self.log.joining[shard]) {
+            let entry = self.sessions.get_mut(session);
+            let entry = entry.filter(|entry| entry.session.number() == number);
+            let Some(entry) = entry else { continue };
+            let claimed_at = entry.epoch.revision();
+            let Some(persistent) = &mut entry.persistent else {
+                continue;
+            };
+            // The session may have disconnected or filled its queue since it began to join.
+            let ReadState::JoiningTail(next) = persistent.read_states[shard] else {
+                continue;
+            };
+            if let Some(merge) = &mut persistent.resume_merge {
+                let next = merge.end_or(shard, next);
+                match batch.covers(next, claimed_at) {
+                    true => merge.set_end(shard, next.max(end)),
+                    false => _ = tail.join(next, claimed_at),
+                }
+                if merge.is_complete() {
+                    merged.push((session, number));
+                }
+                self.log.joining[shard].push((session, number));
+                continue;
+            }
+            if !batch.covers(next, claimed_at) {
+                self.log.joining[shard].push((session, number));
+                tail.join(next, claimed_at);
+                continue;
+            }
+            let reached = next.max(end);
+            if reached < dispatched && batch.made_progress() {
+                persistent.read_states[shard] = ReadState::catching_up(reached);
+                lagging.push((session, reached));
+                continue;
+            }
+            if reached == dispatched && !batch.is_empty_urgent_response() {
+                persistent.read_states[shard] = ReadState::Tailing;
+                // No other node can have sent messages from here on, so they are not duplicates.
+                persistent.maybe_sent[shard] = persistent.maybe_sent[shard].min(end);
+                continue;
+            }
+            // The responding core may lag behind others, so the session is not yet known to be at
+            // the tail.
+            persistent.read_states[shard] = ReadState::JoiningTail(reached);
+            self.log.joining[shard].push((session, number));
+        }
+        for (session, next) in lagging {
+            self.queue_catch_up(session, batch.shard, next);
+        }
+        for (session, number) in merged {
+            let entry = self.sessions.get(session);
+            if entry.is_some_and(|entry| entry.session.number() == number) {
+                self.flush_resume_merge(session);
+            }
+        }
+        for (session, number) in std::mem::take(&mut self.log.postponed_reads) {
+            let entry = self.sessions.get(session);
+            if entry.is_some_and(|entry| entry.session.number() == number) {
+                self.continue_shard_read(session, batch.shard);
+            }
+        }
+        for session in self.log.echoes.sessions_in(batch.shard) {
+            self.wake_backlog_if_acked(session);
+        }
+        let tail = &self.shared.log.shards()[shard].tail;
+        if let Some(request) = tail.finish_dispatch() {
+            self.shared.send_tail_fetch(batch.shard, request);
+        }
+    }
+
+    fn route_tail_message(&mut self, batch: &TailBatch, fetched: &FetchedMessage<'_>) {
+        let Some(logged) = self.decode_logged(batch.shard, fetched) else {
+            return;
+        };
+        let mut routed = std::mem::take(&mut self.scratch.routed);
+        self.shared.router().route_from_log(
+            &logged.message,
+            logged.origin,
+            self.number,
+            &mut self.router_cache,
+            &mut self.sessions,
+            &mut routed,
+        );
+        self.deliver_to_tail_readers(batch, &logged, &mut routed);
+        self.scratch.routed = routed;
+    }
+
+    fn deliver_to_tail_readers(
+        &mut self,
+        batch: &TailBatch,
+        logged: &LoggedMessage<'_>,
+        routed: &mut Recipients,
+    ) {
+        let (shard, offset) = (usize::from(batch.shard), logged.stamp.position.offset);
+        for target in routed.targets.drain(..) {
+            let entry = &mut self.sessions[target.session];
+            let claimed_at = entry.epoch.revision();
+            let Some(persistent) = &mut entry.persistent else {
+                continue;
+            };
+            let is_due = |next| offset >= next && batch.covers(next, claimed_at);
+            match (persistent.read_states[shard], &mut persistent.resume_merge) {
+                (ReadState::JoiningTail(next), Some(merge)) => {
+                    if is_due(merge.end_or(shard, next)) {
+                        merge.add(logged, target);
+                    }
+                }
+                (ReadState::JoiningTail(next), None) if !is_due(next) => {}
+                (ReadState::Tailing, _) if offset < self.log.dispatched[shard] => {}
+                (ReadState::CatchingUp { .. }, _) => {}
+                (ReadState::Tailing | ReadState::JoiningTail(_), _) => {
+                    self.deliver_logged(&logged.message, logged.stamp, target);
+                }
+            }
+        }
+    }
+
+    /// Returns `None`, and logs a warning, if the record is malformed.
+    pub(super) fn decode_logged<'a>(
+        &self,
+        shard: u8,
+        fetched: &FetchedMessage<'a>,
+    ) -> Option<LoggedMessage<'a>> {
+        let Some(record) = Record::decode(fetched.body) else {
+            tracing::warn!(shard, offset = %fetched.offset, "skipping malformed log record");
+            return None;
+        };
+        let meta = MessageMeta {
+            qos: record.qos,
+            retain: record.retain,
+            expires: self.monotonic_expiry(record.expires),
+            publisher: record.publisher,
+        };
+        let shard_count = self.log.dispatched.len() as u8;
+        Some(LoggedMessage {
+            message: MessageRef::new(meta, fetched.topic, record.properties, record.payload),
+            origin: LogOrigin {
+                publisher: record.publisher,
+                view_revision: fetched.view_revision,
+            },
+            stamp: LogStamp {
+                position: LogPosition {
+                    shard,
+                    offset: fetched.offset,
+                    packet_id: PacketId::for_log_message(shard, shard_count, fetched.offset),
+                },
+                time: fetched.time,
+            },
+        })
+    }
+
+    /// Delivers a message and updates the session's read state. Returns false if the session
+    /// deferred the message, which is then read again later.
+    pub(super) fn deliver_logged(
+        &mut self,
+        message: &MessageRef<'_>,
+        stamp: LogStamp,
+        mut target: Target,
+    ) -> bool {
+        let (session, position) = (target.session, stamp.position);
+        let (outcome, dropped) = self.deliver_to_session(message, &mut target, Some(stamp));
+        let is_deferred = outcome == DeliveryOutcome::Deferred;
+        self.record_delivery(outcome, dropped);
+        if let Some(persistent) = &mut self.sessions[session].persistent {
+            let read_state = &mut persistent.read_states[usize::from(position.shard)];
+            match read_state {
+                _ if is_deferred => *read_state = ReadState::catching_up(position.offset),
+                ReadState::JoiningTail(next) => *next = position.offset.next(),
+                ReadState::Tailing | ReadState::CatchingUp { .. } => {}
+            }
+        }
+        if !is_deferred {
+            self.schedule_checkpoint(session);
+        }
+        !is_deferred
+    }
+
+    /// Delivers a catch-up response and schedules the next read of each session that it advances.
+    pub(super) fn on_catch_up(&mut self, shard: u8, response: Option<&MessageBatch>) {
+        let index = usize::from(shard);
+        let mut readers = self.log.catch_up[index].finish_read(response);
+        let Some(response) = response else { return };
+        readers.retain(|session, &mut next| {
+            let persistent = self
+                .sessions
+                .get(*session)
+                .and_then(|entry| entry.persistent.as_ref());
+            let is_queued = true;
+            persistent.is_some_and(|persistent| {
+                persistent.read_states[index] == ReadState::CatchingUp { next, is_queued }
+            })
+        });
+        let (mut end, mut deliveries) = (response.next, 0);
+        let mut routed = std::mem::take(&mut self.scratch.routed);
+        for fetched in response.messages() {
+            if readers.is_empty() || deliveries >= MAX_CATCH_UP_DELIVERIES {
+                end = fetched.offset;
+                break;
+            }
+            let Some(logged) = self.decode_logged(shard, &fetched) else {
+                continue;
+            };
+            self.shared.router().route_from_log_among(
+                &logged.message,
+                logged.origin,
+                (self.number, &readers),
+                &mut self.router_cache,
+                &mut self.sessions,
+                &mut routed,
+            );
+            for target in routed.targets.drain(..) {
+                let session = target.session;
+                if fetched.offset < readers[&session] {
+                    continue;
+                }
+                deliveries += 1;
+                if !self.deliver_logged(&logged.message, logged.stamp, target) {
+                    // The session resumes from this message once its outbound queue has drained.
+                    readers.remove(&session);
+                }
+            }
+        }
+        self.scratch.routed = routed;
+        for (session, offset) in readers {
+            if let Some(persistent) = &mut self.sessions[session].persistent {
+                persistent.read_states[index] = ReadState::catching_up(offset.max(end));
+            }
+            self.continue_shard_read(session, shard);
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Limits the memory used by partially received packets. Connected clients and those that have not
+//! completed CONNECT have separate budgets, so that the latter cannot evict the former.
+
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{DisconnectReason, Input};
+
+use super::Reactor;
+use super::read::SMALL_REMAINDER_BYTES;
+use crate::connection::{ConnectionKey, Phase};
+
+impl Reactor {
+    /// Records the connection's buffered input, then closes the largest consumers while a budget is
+    /// exceeded. Small buffers of connected clients are not counted.
+    pub(super) fn update_partial_packet_usage(&mut self, key: ConnectionKey) {
+        let Some(connection) = self.connection(key) else {
+            return;
+        };
+        let layers = connection.layers.as_ref();
+        let buffered = connection.input.len() + layers.map_or(0, |layers| layers.buffered_bytes());
+        let (pre_connect_bytes, connected_bytes) = match connection.phase {
+            Phase::Closing { .. } => (0, 0),
+            Phase::Connected(_) if buffered <= SMALL_REMAINDER_BYTES => (0, 0),
+            Phase::Connected(_) => (0, buffered),
+            Phase::AwaitingConnect { .. }
+            | Phase::Migrating { .. }
+            | Phase::Authenticating(_)
+            | Phase::Claiming(_) => (buffered, 0),
+        };
+        self.pre_connect_budget.set(key.slot, pre_connect_bytes);
+        self.connected_budget.set(key.slot, connected_bytes);
+        while let Some(slot) = self.pre_connect_budget.largest_above_limit() {
+            let largest = self.report_eviction(slot, "pre-connect");
+            self.drop_connection(largest);
+        }
+        while let Some(slot) = self.connected_budget.largest_above_limit() {
+            let largest = self.report_eviction(slot, "connected");
+            if let Some(session) = self.connections[slot].session() {
+                let disconnect = DisconnectReason::new(ReasonCode::QuotaExceeded);
+                let output = self.drive_session(session, Input::Disconnect(disconnect));
+                self.on_session_output(session, output);
+            }
+            self.clear_partial_packet_usage(largest);
+        }
+    }
+
+    /// Logs, with rate limiting, that the connection in `slot` is being evicted, and returns its
+    /// key.
+    fn report_eviction(&self, slot: u32, budget: &str) -> ConnectionKey {
+        let largest = &self.connections[slot];
+        let peer = largest.peer;
+        if self.shared.partial_packet_throttle.should_log(self.now) {
+            tracing::warn!(%peer, budget, "partial packet budget exceeded; closing connection");
+        }
+        largest.key
+    }
+
+    pub(super) fn clear_partial_packet_usage(&mut self, key: ConnectionKey) {
+        self.pre_connect_budget.set(key.slot, 0);
+        self.connected_budget.set(key.slot, 0);
+    }
+}

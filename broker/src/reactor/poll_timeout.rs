@@ -1,0 +1,54 @@
+//! Decides how long the reactor's next poll may block, and when its event loop exits during
+//! shutdown.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Reactor;
+use crate::shared::POLL_INTERVAL;
+
+/// How long after starting to drain a reactor without connections still waits for the others.
+const MAX_DRAIN_WAIT_MS: u64 = 1_000;
+
+impl Reactor {
+    /// Returns `None` to block until an event arrives.
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        if !self.readable.is_empty()
+            || !self.scheduled_replays.is_empty()
+            || !self.woken_backlogs.is_empty()
+        {
+            return Some(Duration::ZERO);
+        }
+        let next_timer = self.deadlines.next_deadline().map(|next_timer| {
+            let remaining_ms = self.shared.clock.now().millis_until(next_timer);
+            Duration::from_millis(remaining_ms)
+        });
+        // No event signals that other reactors have drained or that the cluster view has caught up
+        // with a blocked replay, so poll for those.
+        match self.is_draining || !self.blocked_replays.is_empty() {
+            true => {
+                Some(next_timer.map_or(POLL_INTERVAL, |next_timer| next_timer.min(POLL_INTERVAL)))
+            }
+            false => next_timer,
+        }
+    }
+
+    /// Whether the event loop can exit: all connections are closed, persistent sessions have been
+    /// handed back, and no other reactor can still dispatch a group message to this one.
+    pub(super) fn is_finished(&self) -> bool {
+        if !self.is_draining || !self.connections.is_empty() {
+            return false;
+        }
+        let shared = &self.shared;
+        let all_drained = shared.drained_reactors.load(Ordering::SeqCst) == shared.mailboxes.len();
+        let is_leaving = |session| {
+            let persistent = self.sessions[session].persistent.as_ref();
+            persistent.is_some_and(|persistent| persistent.is_going_offline)
+        };
+        let is_idle = all_drained
+            && shared.mailboxes[self.number.index()].is_empty()
+            && !self.sessions.keys().into_iter().any(is_leaving);
+        // The timeout covers a reactor that has panicked and so never drains.
+        is_idle || self.now >= self.drain_started_at.plus_millis(MAX_DRAIN_WAIT_MS)
+    }
+}

@@ -1,0 +1,223 @@
+//! Handles the results of commands that this reactor proposed to the cluster, and reports publish
+//! results to the publishing sessions. Each command's `Continuation` names the operation to resume.
+
+use quorate_model::ids::Revision;
+use quorate_model::state::reply::Reply;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{Accepted, Input};
+use tokio::sync::mpsc;
+
+use super::Reactor;
+use super::resync::ResyncItem;
+use crate::proposals::{Continuation, ProposalResult, Publisher};
+
+impl Reactor {
+    pub(super) fn on_proposal_results(&mut self, results: Vec<ProposalResult>) {
+        for result in results {
+            let ProposalResult {
+                continuation,
+                reply,
+                revision,
+            } = result;
+            match reply {
+                Some(reply) => self.on_reply(continuation, reply, revision),
+                None => self.on_no_reply(continuation),
+            }
+        }
+        self.forward_to_late_subscribers();
+    }
+
+    fn on_reply(&mut self, continuation: Continuation, reply: Reply, revision: Revision) {
+        match continuation {
+            Continuation::Nothing => {}
+            Continuation::Claim {
+                connection, client, ..
+            } => self.on_claim_reply(connection, client, reply),
+            Continuation::Reclaim {
+                session,
+                session_number: number,
+                had_stored_will,
+                was_lost: claim_was_lost,
+                done: guard,
+            } => self.on_reclaimed(
+                (session, number),
+                had_stored_will,
+                claim_was_lost,
+                guard,
+                reply,
+            ),
+            Continuation::Will(will) => self.on_take_will_result(will, Some(reply)),
+            Continuation::ResyncRoute {
+                filter,
+                done: _guard,
+            } => {
+                self.shared.proposals.finish_route(&filter);
+                if matches!(reply, Reply::Rejected(_)) {
+                    // The cluster has no capacity for the route. Retry with a dummy guard, so that
+                    // the resync does not wait for it.
+                    let (dummy_guard, _) = mpsc::channel(1);
+                    self.schedule_resync_retry(ResyncItem::Route(filter, dummy_guard));
+                }
+            }
+            Continuation::Route {
+                subscribe_id: subscribe_slot,
+                filter_index,
+            } => {
+                let granted = !matches!(reply, Reply::Rejected(_));
+                self.on_add_route_result(subscribe_slot, filter_index, granted);
+            }
+            Continuation::Subscription {
+                subscribe_id: subscribe_slot,
+                filter_index,
+                ..
+            } => {
+                let granted = !matches!(reply, Reply::Rejected(_));
+                self.on_persistent_subscribe_result(
+                    subscribe_slot,
+                    filter_index,
+                    granted.then_some(revision),
+                );
+            }
+            Continuation::Unsubscription(unsubscription) => match reply {
+                // The session was reclaimed or has ended; the retry handles both cases.
+                Reply::Rejected(_) => {
+                    self.schedule_resync_retry(ResyncItem::Unsubscription(unsubscription));
+                }
+                _ => self.on_unsubscribe_done(unsubscription.unsubscribe_slot),
+            },
+            Continuation::Checkpoint {
+                session,
+                session_number: number,
+                checkpoint_seq: checkpoint_id,
+            } => self.on_checkpoint_result(session, number, checkpoint_id, Some(&reply)),
+            Continuation::Retain {
+                log_slot: append_slot,
+                publisher,
+                forwarded_to,
+            } => {
+                if let Some(slot) = append_slot {
+                    self.unblock_append(slot);
+                }
+                if matches!(reply, Reply::Rejected(_)) {
+                    return self.on_retained_quota_exceeded(publisher);
+                }
+                if let Some(forwarded_to) = forwarded_to {
+                    self.forwarding.record_retained(*forwarded_to);
+                }
+                self.on_local_publish_done(publisher);
+            }
+        }
+    }
+
+    /// Handles a command that got no reply because this node's incarnation was superseded. Client
+    /// requests fail; state that the node still holds is proposed again in the next incarnation.
+    pub(super) fn on_no_reply(&mut self, continuation: Continuation) {
+        match continuation {
+            Continuation::Nothing => {}
+            Continuation::Claim { connection, .. } => self.on_claim_unresolved(connection),
+            Continuation::Reclaim {
+                session,
+                session_number: number,
+                done: guard,
+                ..
+            } => self.schedule_resync_retry(ResyncItem::Client(session, number, guard)),
+            Continuation::Will(will) => self.on_take_will_result(will, None),
+            Continuation::ResyncRoute {
+                filter,
+                done: guard,
+            } => {
+                self.shared.proposals.finish_route(&filter);
+                self.schedule_resync_retry(ResyncItem::Route(filter, guard));
+            }
+            Continuation::Route {
+                subscribe_id: subscribe_slot,
+                filter_index,
+            } => self.on_add_route_result(subscribe_slot, filter_index, false),
+            Continuation::Subscription {
+                subscribe_id: subscribe_slot,
+                filter_index,
+                ..
+            } => {
+                self.on_persistent_subscribe_result(subscribe_slot, filter_index, None);
+            }
+            Continuation::Unsubscription(unsubscription) => {
+                self.schedule_resync_retry(ResyncItem::Unsubscription(unsubscription));
+            }
+            Continuation::Checkpoint {
+                session,
+                session_number: number,
+                checkpoint_seq: checkpoint_id,
+            } => self.on_checkpoint_result(session, number, checkpoint_id, None),
+            Continuation::Retain {
+                log_slot: append_slot,
+                publisher,
+                ..
+            } => {
+                if let Some(slot) = append_slot {
+                    self.unblock_append(slot);
+                }
+                self.on_retain_failed(publisher, ReasonCode::UnspecifiedError);
+            }
+        }
+    }
+
+    /// Completes this node's share of a publish. The ack may still wait for peers or the log.
+    pub(super) fn on_local_publish_done(&mut self, publisher: Option<Publisher>) {
+        let Some(publisher) = publisher else {
+            return;
+        };
+        match publisher.pending_ack {
+            Some(ack_id) => self.confirm_publish(ack_id),
+            None => self.ack_publish(&publisher),
+        }
+    }
+
+    pub(super) fn ack_publish(&mut self, publisher: &Publisher) {
+        let has_subscribers = publisher.is_matched;
+        let accepted = Ok(Accepted { has_subscribers });
+        self.notify_publisher(
+            publisher,
+            Input::PublishResult(publisher.ack_token, accepted),
+        );
+    }
+
+    /// Tells the publisher that its message was delivered but not retained.
+    pub(super) fn on_retain_failed(&mut self, publisher: Option<Publisher>, reason: ReasonCode) {
+        if let Some(publisher) = publisher {
+            let ack_id = publisher.pending_ack;
+            if ack_id.is_some_and(|ack_id| !self.pending_acks.remove(ack_id)) {
+                // The publish has already been answered.
+                return;
+            }
+            self.notify_publisher(
+                &publisher,
+                Input::DeliveredNotStored(publisher.ack_token, reason),
+            );
+        }
+    }
+
+    /// Passes a publish result to the publisher's session, if that still exists.
+    pub(super) fn notify_publisher(&mut self, publisher: &Publisher, input: Input<'static>) {
+        let session = self.sessions.get(publisher.session);
+        if session.is_some_and(|entry| entry.session.number() == publisher.session_number) {
+            let entry = &mut self.sessions[publisher.session];
+            let is_persistent = entry.persistent.is_some();
+            if is_persistent {
+                // Publishes that were refused on arrival never reached the log.
+                entry.session.take_sent_rejections();
+            }
+            let output = self.drive_session(publisher.session, input);
+            if is_persistent {
+                for packet_id in self.sessions[publisher.session]
+                    .session
+                    .take_sent_rejections()
+                {
+                    self.release_rejected_publish(publisher.session, packet_id);
+                }
+            }
+            self.on_session_output(publisher.session, output);
+            self.leave_session_when_settled(publisher.session);
+            self.wake_backlog_if_acked(publisher.session);
+        }
+    }
+}

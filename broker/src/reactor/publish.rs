@@ -1,0 +1,570 @@
+//! Routes a published message to local subscribers, peers, the message log and the retained store,
+//! and delivers messages to this reactor's sessions.
+//!
+//! A QoS 1 or 2 publish is acknowledged only after the destination peers and the log have
+//! acknowledged it and its retain command, if any, has committed.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use quorate_model::mutant::Mutant;
+use quorate_model::retained::{self, QoS};
+use quorate_model::stable_hash::ClientHash;
+use quorate_model::state::command::Command;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::codec::write_properties;
+use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{
+    Delivery, DeliveryLease, DeliveryOutcome, DisconnectReason, DropReason, GroupNumber,
+    InboundPublish, Input, Output, Redispatch,
+};
+use quorate_mqtt::time::MonotonicTime;
+
+use super::{LogStamp, Reactor};
+use crate::mailbox::{Dispatch, Recipient};
+use crate::proposals::{Continuation, Publisher};
+use crate::routing::{GroupSelection, Recipients, RedispatchReason, RemoteMember, Target};
+use crate::session_table::SessionKey;
+
+/// Limits how many members of a shared-subscription group are tried for one message.
+pub(super) const MAX_MEMBER_ATTEMPTS: u8 = 16;
+
+impl Reactor {
+    pub(super) fn on_inbound_publish(&mut self, session: SessionKey, inbound: &InboundPublish<'_>) {
+        let publish = &inbound.publish;
+        let limits = &self.shared.config.limits;
+        if limits.has_too_many_levels(inbound.topic()) {
+            return self.reject_inbound_publish(session, inbound, ReasonCode::TopicNameInvalid);
+        }
+        let expiry_s = publish.properties.expiry_s;
+        let number = self.sessions.session_number(session);
+        let meta = MessageMeta {
+            qos: publish.qos,
+            retain: publish.retain,
+            expires: expiry_s.map_or(MonotonicTime::NEVER, |seconds| {
+                self.now.plus_seconds(seconds)
+            }),
+            publisher: Some(ClientHash::from_client(
+                self.sessions[session].session.client_id(),
+            )),
+        };
+        let mut properties = std::mem::take(&mut self.scratch.properties);
+        properties.clear();
+        write_properties(&publish.properties, &mut properties);
+        let message = MessageRef::new(meta, inbound.topic(), &properties, publish.payload);
+        let publisher = inbound.ack_token.map(|ack_token| Publisher {
+            session,
+            session_number: number,
+            ack_token,
+            is_matched: false,
+            pending_ack: None,
+        });
+        if publish.duplicate && publish.qos == QoS::ExactlyOnce {
+            self.assume_unreleased(session, inbound.ack_token);
+        }
+        match inbound.already_delivered {
+            true => self.publish_retransmission(&message, session, publisher),
+            false => self.publish(&message, Some(session), publisher),
+        }
+        self.scratch.properties = properties;
+    }
+
+    /// Rejects a publish with an error ack. QoS 0 has no ack, so the client is disconnected
+    /// instead.
+    fn reject_inbound_publish(
+        &mut self,
+        session: SessionKey,
+        inbound: &InboundPublish<'_>,
+        reason: ReasonCode,
+    ) {
+        let input = match inbound.ack_token {
+            Some(ack_token) => Input::PublishResult(ack_token, Err(reason)),
+            None => Input::Disconnect(DisconnectReason::new(reason)),
+        };
+        let output = self.drive_session(session, input);
+        self.on_session_output(session, output);
+    }
+
+    /// Sends a message to all its destinations, and retains it if requested.
+    ///
+    /// `origin` is the publishing session, which a will does not have. `publisher` is set if an ack
+    /// is expected.
+    pub(super) fn publish(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: Option<SessionKey>,
+        mut publisher: Option<Publisher>,
+    ) {
+        self.counters.published += 1;
+        let retain_command = message.meta.retain.then(|| self.retain_command(message));
+        let is_proposal_queue_overfull =
+            retain_command.is_some() && self.shared.proposals.is_at_hard_limit();
+        let exceeds_retained_quota = match &retain_command {
+            Some(command) => is_proposal_queue_overfull || self.exceeds_retained_quota(command),
+            None => false,
+        };
+        let has_peers_or_log = self.shared.peers.has_peers() || self.shared.log.is_used();
+        if has_peers_or_log {
+            self.open_log();
+        }
+        let mut routed = std::mem::take(&mut self.scratch.routed);
+        let router = self.shared.router();
+        match has_peers_or_log {
+            true => {
+                let (shared, topic) = (&self.shared, (message.topic, message.meta.qos));
+                self.forwarding
+                    .find_destinations(shared, &router, topic, message.meta.publisher);
+            }
+            false => self.forwarding.clear_destinations(),
+        }
+        let destinations = self.forwarding.destinations();
+        let (peer_count, log_revision) = (destinations.node_count(), destinations.log_revision);
+        // A retained message is logged after its commit, if the topic has a log route by then.
+        let will_retain = retain_command.is_some() && !exceeds_retained_quota;
+        let source = (has_peers_or_log && (log_revision.is_some() || will_retain))
+            .then(|| self.append_source(message, origin, publisher.as_ref()))
+            .flatten();
+        let is_log_full = self.forwarding.destinations().is_log_full;
+        // Log a will even if the log is full: it is published once and no client can retry it.
+        let is_refusable = publisher.is_some() || message.meta.qos == QoS::AtMostOnce;
+        let is_unloggable =
+            source.is_some() && (is_log_full && is_refusable || !Self::fits_into_log(message));
+        let are_routes_unknown = self.forwarding.destinations().is_unknown;
+        if let Some(publisher) = &publisher
+            && (is_proposal_queue_overfull
+                || is_unloggable
+                || are_routes_unknown
+                || self.is_any_destination_full())
+        {
+            drop(router);
+            self.scratch.routed = routed;
+            if are_routes_unknown || self.may_be_logged(publisher) {
+                // Disconnect without an ack, so that the client retransmits the message instead of
+                // publishing it as a new one.
+                let disconnect = DisconnectReason::new(ReasonCode::ServerBusy);
+                let output = self.drive_session(publisher.session, Input::Disconnect(disconnect));
+                self.on_session_output(publisher.session, output);
+            }
+            let refusal = Err(ReasonCode::QuotaExceeded);
+            return self.notify_publisher(
+                publisher,
+                Input::PublishResult(publisher.ack_token, refusal),
+            );
+        }
+        let source = source.filter(|_| !is_unloggable);
+        if let Some((source, session)) = source.zip(origin)
+            && router.reads_from_log(
+                self.session_addr(session),
+                message.topic,
+                &mut self.router_cache,
+            )
+        {
+            self.log.echoes.insert(session, source.shard);
+        }
+        router.route(
+            message,
+            GroupSelection::AllExcept(&self.forwarding.destinations().excluded_groups),
+            self.number,
+            &mut self.router_cache,
+            &mut self.sessions,
+            &mut routed,
+        );
+        if self.shared.is_mutant(Mutant::RandomPanic) {
+            assert_ne!(self.now.millis() % 2_048, 0, "injected bug: reactor panic");
+        }
+        if let Some(publisher) = &mut publisher {
+            publisher.is_matched = routed.is_matched() || peer_count > 0 || log_revision.is_some();
+            let awaits_log = source.is_some() && !self.shared.is_mutant(Mutant::AckBeforeLogged);
+            let remote_acks = match self.shared.is_mutant(Mutant::AckBeforePeerAck) {
+                true => 0,
+                false => peer_count + usize::from(awaits_log),
+            };
+            if remote_acks > 0 || self.is_fenced {
+                self.pending_acks
+                    .add(publisher, remote_acks, self.is_fenced);
+            }
+        }
+        let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
+        let is_locally_done = match retain_command {
+            Some(command) if !exceeds_retained_quota => {
+                // Propose under the router lock: a later subscriber misses the live message, but
+                // its route then commits after this command, so it finds the retained one.
+                let (quota, control) = (self.shared.config.retained_quota, &*self.shared.control);
+                let pending_retained = &self.shared.pending_retained;
+                pending_retained.record_local(message, control, quota, self.now);
+                let forwarded_to = self.forwarding.forwarded_to(&command);
+                let append_slot =
+                    source.map(|source| self.log.queue_retained_append(message, source, ack_id));
+                let continuation = Continuation::Retain {
+                    log_slot: append_slot,
+                    publisher,
+                    forwarded_to,
+                };
+                self.propose(command, continuation);
+                false
+            }
+            _ => true,
+        };
+        drop(router);
+        self.deliver_all(message, &mut routed);
+        self.scratch.routed = routed;
+        if peer_count > 0 {
+            self.forward(message, ack_id, origin);
+        }
+        if let Some(source) = source {
+            self.track_unreleased(origin, source);
+            if let Some(view_revision) = log_revision.filter(|_| is_locally_done) {
+                self.append_to_log(message, source, view_revision, ack_id);
+            }
+        }
+        if exceeds_retained_quota {
+            self.on_retained_quota_exceeded(publisher);
+        } else if is_locally_done {
+            self.on_local_publish_done(publisher);
+        }
+    }
+
+    /// Handles a retransmission that live subscribers have already received. It may still need to
+    /// be retained or appended to the message log, which deduplicates it.
+    fn publish_retransmission(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: SessionKey,
+        publisher: Option<Publisher>,
+    ) {
+        let retain_command = message.meta.retain.then(|| self.retain_command(message));
+        let exceeds_retained_quota =
+            matches!(&retain_command, Some(command) if self.exceeds_retained_quota(command));
+        let retain_command = retain_command.filter(|_| !exceeds_retained_quota);
+        let log_revision = self.forwarding.log_revision(&self.shared, message.topic);
+        let source = self.append_source(message, Some(origin), publisher.as_ref());
+        let source = source.filter(|source| {
+            let is_deduplicated = source.id.is_some() && Self::fits_into_log(message);
+            is_deduplicated && (log_revision.is_some() || retain_command.is_some())
+        });
+        let publisher = publisher.map(|mut publisher| {
+            publisher.is_matched = true;
+            if source.is_some() {
+                self.pending_acks.add(&mut publisher, 1, self.is_fenced);
+            }
+            publisher
+        });
+        let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
+        if let Some(source) = source {
+            self.track_unreleased(Some(origin), source);
+        }
+        if let Some(command) = retain_command {
+            let append_slot =
+                source.map(|source| self.log.queue_retained_append(message, source, ack_id));
+            let continuation = Continuation::Retain {
+                log_slot: append_slot,
+                publisher,
+                forwarded_to: None,
+            };
+            return self.propose(command, continuation);
+        }
+        if let Some((source, view_revision)) = source.zip(log_revision) {
+            self.append_to_log(message, source, view_revision, ack_id);
+        }
+        match exceeds_retained_quota {
+            true => self.on_retained_quota_exceeded(publisher),
+            false => self.on_local_publish_done(publisher),
+        }
+    }
+
+    /// Delivers messages dispatched by another reactor.
+    pub(super) fn on_dispatches(&mut self, dispatches: Vec<Dispatch>) {
+        for Dispatch { message, recipient } in dispatches {
+            let message = MessageRef::from_shared(&message);
+            match recipient {
+                Recipient::Subscribers => self.route_dispatched(&message),
+                Recipient::GroupMember {
+                    target,
+                    session_number: number,
+                } => {
+                    self.deliver_to_member(&message, target, number);
+                }
+            }
+            if self.needs_early_flush {
+                self.flush_large_outputs();
+            }
+        }
+    }
+
+    fn route_dispatched(&mut self, message: &MessageRef<'_>) {
+        let mut routed = std::mem::take(&mut self.scratch.routed);
+        self.shared.router().route_dispatched(
+            message,
+            self.number,
+            &mut self.router_cache,
+            &mut self.sessions,
+            &mut routed,
+        );
+        self.deliver_all(message, &mut routed);
+        self.scratch.routed = routed;
+    }
+
+    /// Delivers to the group member that another reactor chose. If that session has since ended or
+    /// gone offline, another member gets the message.
+    fn deliver_to_member(
+        &mut self,
+        message: &MessageRef<'_>,
+        target: Target,
+        number: SessionNumber,
+    ) {
+        let entry = self.sessions.get(target.session);
+        let entry = entry.filter(|entry| entry.session.number() == number);
+        let Some(group) = target.group else {
+            return self.deliver(message, target);
+        };
+        if target.lease.is_some() {
+            if entry.is_some() {
+                self.deliver(message, target);
+            }
+            return;
+        }
+        let Some(entry) = entry else {
+            return self.redispatch_to_group(message, group);
+        };
+        if entry.connection.is_none() && target.attempts < MAX_MEMBER_ATTEMPTS {
+            let attempts = target.attempts + 1;
+            if self.deliver_to_fallback_member(
+                message,
+                target.session,
+                group,
+                RedispatchReason::Disconnected { attempts },
+                None,
+            ) {
+                return;
+            }
+            // This node is shutting down, so a message queued in an offline session would be lost.
+            if self.is_draining && self.redispatch_to_peer(message, group) {
+                return;
+            }
+        }
+        self.deliver(message, target);
+    }
+
+    /// Redispatches the group messages that a departing member had not acknowledged.
+    pub(super) fn redispatch_all(&mut self, undelivered: Vec<Redispatch>) {
+        for redispatch in undelivered {
+            self.redispatch_to_group(
+                &MessageRef::from_shared(&redispatch.message),
+                redispatch.group,
+            );
+        }
+    }
+
+    /// Forwards the message to another node with members of the group. Returns whether there is
+    /// one.
+    fn redispatch_to_peer(&mut self, message: &MessageRef<'_>, group: GroupNumber) -> bool {
+        let filter = self.shared.router().group_filter(group).cloned();
+        filter.is_some_and(|filter| {
+            self.forward_to_group_peer(message, &filter, 0, false)
+                .is_some()
+        })
+    }
+
+    /// Sends the message to another member of the group, on this node or a peer.
+    fn redispatch_to_group(&mut self, message: &MessageRef<'_>, group: GroupNumber) {
+        let filter = self.shared.router().group_filter(group).cloned();
+        if let Some(filter) = filter {
+            self.deliver_to_group(message, &filter, 0);
+        }
+    }
+
+    /// Delivers to a group member on this node other than `excluded`. Returns whether there is one.
+    pub(super) fn deliver_to_fallback_member(
+        &mut self,
+        message: &MessageRef<'_>,
+        excluded: SessionKey,
+        group: GroupNumber,
+        reason: RedispatchReason,
+        lease: Option<&Arc<DeliveryLease>>,
+    ) -> bool {
+        let mut fallback = Recipients::default();
+        let excluded = self.session_addr(excluded);
+        let router = self.shared.router();
+        router.route_to_fallback_member(
+            group,
+            excluded,
+            reason,
+            message,
+            self.number,
+            &mut fallback,
+        );
+        drop(router);
+        if let Some(lease) = lease {
+            fallback.attach_lease(lease);
+        }
+        let has_fallback = fallback.is_matched();
+        self.deliver_all(message, &mut fallback);
+        has_fallback
+    }
+
+    /// Delivers to the targets on this reactor and dispatches the message to the other reactors.
+    pub(super) fn deliver_all(&mut self, message: &MessageRef<'_>, routed: &mut Recipients) {
+        for reactor in std::mem::take(&mut routed.other_reactors) {
+            self.dispatch_to_reactor(reactor, message, Recipient::Subscribers);
+        }
+        for member in routed.remote_members.drain(..) {
+            let RemoteMember {
+                reactor,
+                target,
+                session_number: number,
+            } = member;
+            self.dispatch_to_reactor(
+                reactor,
+                message,
+                Recipient::GroupMember {
+                    target,
+                    session_number: number,
+                },
+            );
+        }
+        for target in routed.targets.drain(..) {
+            self.deliver(message, target);
+        }
+    }
+
+    /// Passes the message to the target's session. Returns the outcome and the number of queued
+    /// messages evicted to make space.
+    pub(super) fn deliver_to_session(
+        &mut self,
+        message: &MessageRef<'_>,
+        target: &mut Target,
+        stamp: Option<LogStamp>,
+    ) -> (DeliveryOutcome, usize) {
+        let extra_ids = &mut target.extra_subscription_ids;
+        let subscription_ids: &[NonZeroU32] = match target.subscription_id.as_slice() {
+            [id] if !extra_ids.is_empty() => {
+                extra_ids.insert(0, *id);
+                extra_ids
+            }
+            single_id => single_id,
+        };
+        let persistent = self.sessions[target.session].persistent.as_ref();
+        let may_be_duplicate =
+            stamp
+                .zip(persistent)
+                .is_some_and(|(LogStamp { position, time }, persistent)| {
+                    persistent.may_have_been_sent(position, time)
+                })
+                || target
+                    .lease
+                    .as_ref()
+                    .is_some_and(|lease| lease.is_redelivery());
+        let qos = message.meta.qos.min(target.qos);
+        let delivery = Delivery {
+            message,
+            qos,
+            retain: message.meta.retain && target.retain_as_published,
+            subscription_ids,
+            group: target.group,
+            log_position: stamp.map(|stamp| stamp.position),
+            lease: target.lease.as_ref(),
+            // The DUP flag must not be set on QoS 0 messages.
+            is_redelivery: may_be_duplicate && qos != QoS::AtMostOnce,
+        };
+        let Output::Delivered { outcome, dropped } =
+            self.drive_session(target.session, Input::Delivery(delivery))
+        else {
+            panic!("session must answer a delivery with Output::Delivered");
+        };
+        let is_backlogged = matches!(
+            outcome,
+            DeliveryOutcome::Queued | DeliveryOutcome::Dropped(DropReason::QueueFull)
+        );
+        if is_backlogged
+            && target.group.is_some()
+            && self.sessions[target.session].backlogged_since.is_none()
+        {
+            self.set_member_lagging(target.session, Some(self.now));
+        }
+        (outcome, dropped)
+    }
+
+    /// Delivers to one session. If its queue is too full for a QoS 1 or 2 message, tries another
+    /// group member, or else marks the session for disconnection.
+    fn deliver(&mut self, message: &MessageRef<'_>, mut target: Target) {
+        if let Some(lease) = target.lease.clone() {
+            return self.deliver_leased(message, target, &lease);
+        }
+        let (outcome, dropped) = self.deliver_to_session(message, &mut target, None);
+        // A queued message may still be dropped, so it does not count as sent.
+        let is_sent = outcome == DeliveryOutcome::Sent;
+        let is_reliable = message.meta.qos.min(target.qos) != QoS::AtMostOnce;
+        if outcome == DeliveryOutcome::Dropped(DropReason::QueueFull) && is_reliable {
+            // Another member may have queue space.
+            let attempts = target.attempts + 1;
+            if let Some(group) = target.group
+                && target.attempts < MAX_MEMBER_ATTEMPTS
+                && self.deliver_to_fallback_member(
+                    message,
+                    target.session,
+                    group,
+                    RedispatchReason::QueueFull { attempts },
+                    None,
+                )
+            {
+                return;
+            }
+            let number = self.sessions.session_number(target.session);
+            self.overflowed.push((target.session, number));
+        }
+        self.record_delivery(outcome, dropped);
+        if message.meta.retain
+            && let Some(entry) = self.sessions.get_mut(target.session)
+            && let Some(replays) = &mut entry.retained_cursors
+        {
+            match is_sent {
+                true => replays
+                    .delivered_live
+                    .record(message.topic, message.payload),
+                false => replays.delivered_live.record_dropped(message.topic),
+            }
+        }
+    }
+
+    /// Builds the command that retains the message, or clears the topic if the payload is empty.
+    fn retain_command(&self, message: &MessageRef<'_>) -> Command {
+        let Ok(topic) = TopicName::new(message.topic) else {
+            panic!("decoder accepted the invalid topic {:?}", message.topic);
+        };
+        match message.payload {
+            [] => Command::ClearRetained { topic },
+            payload => Command::Retain {
+                topic,
+                message: retained::Message {
+                    qos: message.meta.qos,
+                    payload: payload.to_vec(),
+                    properties: message.properties.to_vec(),
+                    expires: self.wall_expiry(message.meta.expires),
+                },
+                quota: self.shared.config.retained_quota,
+            },
+        }
+    }
+
+    /// Converts a stored wall-clock expiry to monotonic time.
+    pub(super) fn monotonic_expiry(
+        &self,
+        expires: Option<quorate_model::ids::Timestamp>,
+    ) -> MonotonicTime {
+        expires.map_or(MonotonicTime::NEVER, |expires| {
+            self.now
+                .plus_millis(expires.millis_since(self.shared.clock.wall_now()))
+        })
+    }
+
+    /// Converts a monotonic expiry to wall-clock time for storage.
+    pub(super) fn wall_expiry(
+        &self,
+        expires: MonotonicTime,
+    ) -> Option<quorate_model::ids::Timestamp> {
+        let remaining_ms = self.now.millis_until(expires);
+        (expires != MonotonicTime::NEVER)
+            .then(|| self.shared.clock.wall_now().plus_millis(remaining_ms))
+    }
+}

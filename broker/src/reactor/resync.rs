@@ -1,0 +1,313 @@
+//! Keeps this node's clients consistent with the ownership recorded in the cluster state.
+//!
+//! A node owns a client through a *claim*, and the claim with the highest epoch wins. This module
+//! ends sessions that another node has claimed, and performs *resync*: claiming all local clients
+//! and adding all routes again after the node rejoined or restored its view from a snapshot.
+
+use std::collections::BTreeSet;
+
+use quorate_model::ids::Epoch;
+use quorate_model::session::SessionGrant;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply};
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::message::SessionNumber;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{DisconnectReason, Input};
+use tokio::sync::mpsc;
+
+use super::{DueWill, Reactor, Unsubscription};
+use crate::deadlines::Timer;
+use crate::proposals::Continuation;
+use crate::session_table::SessionKey;
+
+/// Number of takeovers remembered for comparison with local claims that are still in flight.
+const MAX_RECENT_TAKEOVERS: usize = 1_024;
+
+const RESYNC_RETRY_DELAY_MS: u64 = 200;
+
+/// Work to retry because its command was rejected or got no reply.
+#[derive(Debug)]
+pub(super) enum ResyncItem {
+    Client(SessionKey, SessionNumber, Option<ResyncGuard>),
+    Route(TopicFilter, ResyncGuard),
+    Unsubscription(Box<Unsubscription>),
+    /// A request for the right to publish this will.
+    Will(Box<DueWill>),
+}
+
+/// Held by each unfinished resync step. The initiator waits until all clones are dropped.
+pub(crate) type ResyncGuard = mpsc::Sender<()>;
+
+impl Reactor {
+    /// Handles another node's claim of `client` at `epoch`.
+    pub(super) fn on_takeover(&mut self, client: ClientId, epoch: Epoch) {
+        if let Some(session) = self.sessions.find(&client) {
+            if self.sessions[session].epoch >= epoch {
+                return;
+            }
+            self.end_taken_over_session(session);
+        }
+        // Remember the takeover: an older claim by this node may still be awaiting its reply.
+        if self.recent_takeovers.len() >= MAX_RECENT_TAKEOVERS {
+            self.recent_takeovers.pop_front();
+        }
+        self.recent_takeovers.push_back((client, epoch));
+    }
+
+    /// Whether another node has claimed the client after `epoch`.
+    pub(super) fn has_newer_remote_claim(&self, client: &ClientId, epoch: Epoch) -> bool {
+        let is_newer_claim = |(claimed_client, claim_epoch): &(ClientId, Epoch)| {
+            claimed_client == client && epoch < *claim_epoch
+        };
+        self.recent_takeovers.iter().any(is_newer_claim)
+    }
+
+    /// Ends a session superseded by a newer claim. The new owner is responsible for the will.
+    pub(super) fn end_taken_over_session(&mut self, session: SessionKey) {
+        self.sessions[session].has_stored_will = false;
+        self.end_session(session, ReasonCode::SessionTakenOver);
+    }
+
+    /// Disconnects the client, if it is connected, and discards its session.
+    pub(super) fn end_session(&mut self, session: SessionKey, reason: ReasonCode) {
+        let number = self.sessions.session_number(session);
+        if self.sessions[session].connection.is_some() {
+            let output =
+                self.drive_session(session, Input::Disconnect(DisconnectReason::new(reason)));
+            self.on_session_output(session, output);
+        }
+        // Disconnecting may already have ended the session.
+        let entry = self.sessions.get_mut(session);
+        if let Some(entry) = entry.filter(|entry| entry.session.number() == number) {
+            let output = entry.session.discard(self.now);
+            self.on_session_output(session, output);
+        }
+    }
+
+    /// Claims all local clients and adds all routes again, because the cluster may have dropped
+    /// them or given the clients to other nodes.
+    pub(super) fn resync(&mut self, guard: &ResyncGuard) {
+        self.reject_withheld_publishes();
+        // Retry pending wills first: a new claim of the same client would discard them.
+        let retries = std::mem::take(&mut self.resync_retries);
+        for item in retries {
+            match item {
+                ResyncItem::Will(will) => self.request_will(*will),
+                other => self.resync_retries.push(other),
+            }
+        }
+        let mut routes = BTreeSet::<TopicFilter>::new();
+        for session in self.sessions.keys() {
+            let epoch = self.sessions[session].epoch;
+            self.reclaim(session, Some(epoch), Some(guard.clone()));
+            routes.extend(self.sessions[session].filters.iter().cloned());
+        }
+        for filter in routes {
+            self.resync_route(filter, guard.clone());
+        }
+    }
+
+    /// Adds the route again if the filter still has local subscribers.
+    fn resync_route(&self, filter: TopicFilter, guard: ResyncGuard) {
+        // Propose under the router lock, as the last unsubscribe does, so that `AddRoute` and
+        // `RemoveRoute` stay in order.
+        let router = self.shared.router();
+        if router.needs_route(&filter) {
+            let continuation = Continuation::ResyncRoute {
+                filter: filter.clone(),
+                done: guard,
+            };
+            self.propose(Command::AddRoute { filter }, continuation);
+        }
+        drop(router);
+    }
+
+    /// Claims the client of an existing session again, storing its current will with the claim.
+    pub(super) fn reclaim(
+        &mut self,
+        session: SessionKey,
+        expected_epoch: Option<Epoch>,
+        guard: Option<ResyncGuard>,
+    ) {
+        let entry = &mut self.sessions[session];
+        let state = &entry.session;
+        let client = state.client_id().clone();
+        let will = state.will();
+        let will = will.map(|will| will.to_stored(state.session_expiry_s()));
+        entry.is_reclaiming = true;
+        let had_stored_will = std::mem::replace(&mut entry.has_stored_will, will.is_some());
+        let continuation = Continuation::Reclaim {
+            session,
+            session_number: state.number(),
+            had_stored_will,
+            was_lost: expected_epoch.is_none(),
+            done: guard,
+        };
+        let command = match self.sessions[session].persistent.is_some() {
+            true => self.reclaim_session_command(session, will, expected_epoch),
+            false => claim_command(client, will, expected_epoch),
+        };
+        self.propose(command, continuation);
+    }
+
+    /// Handles the reply to `reclaim`. `had_stored_will` means that the cluster should still have
+    /// had the client's will; `claim_was_lost` that it had dropped this node's earlier claim.
+    pub(super) fn on_reclaimed(
+        &mut self,
+        (session, number): (SessionKey, SessionNumber),
+        had_stored_will: bool,
+        claim_was_lost: bool,
+        guard: Option<ResyncGuard>,
+        reply: Reply,
+    ) {
+        let granted_epoch = match &reply {
+            // Do not publish a will returned with the claim: the client never disconnected.
+            Reply::Claimed { epoch } | Reply::ClaimedWithPreviousWill { epoch, .. } => Some(*epoch),
+            Reply::SessionClaimed(grant) => Some(grant.epoch),
+            _ => None,
+        };
+        let will_was_returned = match &reply {
+            Reply::ClaimedWithPreviousWill { .. } => true,
+            Reply::SessionClaimed(grant) => grant.will.is_some(),
+            _ => false,
+        };
+        let entry = self.sessions.get_mut(session);
+        let Some(entry) = entry.filter(|entry| entry.session.number() == number) else {
+            return self.finish_deferred_releases(number, granted_epoch);
+        };
+        entry.is_reclaiming = false;
+        if let Reply::SessionClaimed(grant) = &reply
+            && grant.previous_epoch != Some(entry.epoch)
+        {
+            // The session has since been served by another node or has ended, so the local copy is
+            // stale. Undo the claim to leave the cluster's copy as it was.
+            let client = entry.session.client_id().clone();
+            self.finish_deferred_releases(number, None);
+            self.undo_claim(client, grant);
+            self.end_taken_over_session(session);
+            return self.drop_unused_routes(grant);
+        }
+        match reply {
+            Reply::Rejected(Rejection::ClaimLost { current: None }) => {
+                entry.has_stored_will = had_stored_will;
+                let epoch = Some(entry.epoch);
+                self.finish_deferred_releases(number, epoch);
+                self.reclaim(session, None, guard);
+            }
+            // This node has claimed the client again in the meantime.
+            Reply::Rejected(Rejection::ClaimLost {
+                current: Some(current_epoch),
+            }) if current_epoch <= entry.epoch => {
+                let epoch = Some(entry.epoch);
+                self.finish_deferred_releases(number, epoch);
+                self.propose_postponed(session);
+            }
+            _ => match granted_epoch {
+                Some(epoch) => {
+                    entry.set_epoch(epoch);
+                    self.finish_deferred_releases(number, granted_epoch);
+                    self.leave_session_after_reclaim(session);
+                    self.restart_log_reads(session);
+                    self.propose_postponed(session);
+                    self.drop_cancelled_will(session);
+                    let will_was_published = had_stored_will && !will_was_returned;
+                    if will_was_published {
+                        self.drop_stored_will(session);
+                    }
+                    let entry = &self.sessions[session];
+                    // Persistent sessions miss no QoS 1 or 2 messages: those are in the message
+                    // log.
+                    let missed_messages =
+                        claim_was_lost && entry.persistent.is_none() && entry.filters.len() > 0;
+                    if will_was_published || missed_messages {
+                        self.force_reconnect(session);
+                    }
+                }
+                None => self.end_taken_over_session(session),
+            },
+        }
+    }
+
+    /// Reverts a persistent-session claim made for a stale local session. Drops the will stored by
+    /// that claim and publishes the will that it displaced.
+    fn undo_claim(&mut self, client: ClientId, grant: &SessionGrant) {
+        let epoch = grant.epoch;
+        match grant.previous_epoch {
+            // The claim created an empty session, which the client would mistake for its old one.
+            None => self.propose(Command::Release { client, epoch }, Continuation::Nothing),
+            Some(_) => {
+                let take_will = Command::TakeWill {
+                    client: client.clone(),
+                    epoch,
+                };
+                self.propose(take_will, Continuation::Nothing);
+                self.return_session(client, epoch);
+            }
+        }
+        if let Some(will) = &grant.will {
+            self.publish_previous_will(will);
+        }
+    }
+
+    /// Disconnects a client after this node's lease expired. If its will was published,
+    /// reconnecting lets it announce that it is alive; if it has subscriptions, the disconnect
+    /// tells it that it may have missed messages.
+    fn force_reconnect(&mut self, session: SessionKey) {
+        if self.sessions[session].connection.is_some() {
+            let disconnect = DisconnectReason::new(ReasonCode::UseAnotherServer);
+            let output = self.drive_session(session, Input::Disconnect(disconnect));
+            self.on_session_output(session, output);
+        }
+    }
+
+    /// Retries `item` after a delay. The item keeps its guard, so the resync stays unfinished.
+    pub(super) fn schedule_resync_retry(&mut self, item: ResyncItem) {
+        if self.resync_retries.is_empty() {
+            let at = self.now.plus_millis(RESYNC_RETRY_DELAY_MS);
+            self.deadlines.add(at, Timer::ResyncRetry);
+        }
+        self.resync_retries.push(item);
+    }
+
+    pub(super) fn on_resync_retry_timer(&mut self) {
+        for item in std::mem::take(&mut self.resync_retries) {
+            match item {
+                ResyncItem::Client(session, number, guard) => {
+                    let entry = self.sessions.get(session);
+                    let entry = entry.filter(|entry| entry.session.number() == number);
+                    match entry.map(|entry| entry.epoch) {
+                        Some(epoch) => self.reclaim(session, Some(epoch), guard),
+                        None => self.finish_deferred_releases(number, None),
+                    }
+                }
+                ResyncItem::Route(filter, guard) => self.resync_route(filter, guard),
+                ResyncItem::Unsubscription(unsubscription) => {
+                    self.propose_unsubscribe(unsubscription);
+                }
+                ResyncItem::Will(will) => self.request_will(*will),
+            }
+        }
+    }
+}
+
+/// Builds the claim for a client without a persistent session, including its will if it has one.
+pub(super) fn claim_command(
+    client: ClientId,
+    will: Option<Will>,
+    expected_epoch: Option<Epoch>,
+) -> Command {
+    match will {
+        Some(will) => Command::ClaimWithWill {
+            client,
+            will,
+            expected_epoch,
+        },
+        None => Command::Claim {
+            client,
+            expected_epoch,
+        },
+    }
+}

@@ -1,0 +1,372 @@
+//! Claims persistent sessions, which are stored in the cluster state, and restores them on this
+//! node.
+//!
+//! A claim makes this node the session's owner under a new epoch. If the client is still connected
+//! to another node, that node first gets `HANDOVER_TIMEOUT_MS` to checkpoint the session and hand
+//! it over.
+
+use std::num::NonZeroU32;
+
+use quorate_model::ids::Epoch;
+use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will;
+use quorate_model::session::{
+    HANDOVER_TIMEOUT_MS, SessionGrant, SessionRequest, Subscription, SubscriptionParams,
+    SubscriptionRequest,
+};
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{ConnectParams, DisconnectReason, Input};
+use tokio::sync::mpsc;
+
+use super::Reactor;
+use crate::connection::{ConnectionKey, PendingConnect, Phase};
+use crate::deadlines::Timer;
+use crate::persistent_session::{PersistentSession, awaiting_pubrel, received_qos2_positions};
+use crate::proposals::Continuation;
+use crate::routing::Subscriber;
+use crate::session_table::SessionKey;
+
+impl Reactor {
+    /// Whether this CONNECT may create, resume or replace a persistent session.
+    pub(super) fn needs_session_claim(&self, pending: &PendingConnect) -> bool {
+        let params = &pending.params;
+        let may_persist = params.session_expiry_s > 0 || !params.clean_start;
+        (may_persist || pending.session_has_user)
+            && self.shared.log.open(&*self.shared.control).is_some()
+    }
+
+    /// Initialises the per-shard state once the message log exists.
+    pub(super) fn open_log(&mut self) {
+        let shards = self.shared.log.open(&*self.shared.control);
+        let shard_count = shards.map_or(0, <[_]>::len);
+        if self.log.dispatched.len() < shard_count {
+            self.log.init_shards(shard_count);
+            self.checkpoint_idle_sessions();
+        }
+    }
+
+    /// Returns `pending` if the log's end offsets, where a new session starts, are known. Otherwise
+    /// parks the connect until they are.
+    pub(super) fn wait_for_log_ends(
+        &mut self,
+        key: ConnectionKey,
+        pending: Box<PendingConnect>,
+    ) -> Option<Box<PendingConnect>> {
+        self.open_log();
+        self.shared.log.mark_used();
+        self.shared.start_tailing();
+        if self.shared.log.end_cursors().is_some() {
+            return Some(pending);
+        }
+        if let Some(connection) = self.connection(key) {
+            connection.phase = Phase::Claiming(pending);
+            self.log.awaiting_log_ends.push(key);
+        }
+        None
+    }
+
+    pub(super) fn on_log_ends_known(&mut self) {
+        if self.shared.log.end_cursors().is_some() {
+            for key in std::mem::take(&mut self.log.awaiting_log_ends) {
+                if let Some(pending) = self.take_pending_connect(key) {
+                    self.claim_client(key, pending);
+                }
+            }
+        }
+    }
+
+    /// Builds the claim for a connecting client. The log's end offsets must be known.
+    pub(super) fn claim_session_command(
+        &self,
+        pending: &PendingConnect,
+        expected_epoch: Option<Epoch>,
+    ) -> Command {
+        let params = &pending.params;
+        let will = params.will.as_ref();
+        Command::ClaimSession {
+            client: params.client_id.clone(),
+            request: SessionRequest {
+                expected: expected_epoch,
+                clean_start: params.clean_start,
+                expiry_s: params.session_expiry_s,
+                user: pending.user.as_deref().map(str::to_owned),
+                will: will.map(|will| will.to_stored(params.session_expiry_s)),
+                cursors: self.shared.log.end_cursors().unwrap_or_default(),
+                has_local_state: pending.has_local_session,
+                force_takeover: pending.is_forced,
+            },
+        }
+    }
+
+    /// Parks the connect while the client's current node hands the session over.
+    pub(super) fn await_handover(&mut self, key: ConnectionKey, pending: Box<PendingConnect>) {
+        let client = pending.params.client_id.clone();
+        if let Some(connection) = self.connection(key) {
+            connection.phase = Phase::Claiming(pending);
+            self.log.awaiting_handover.push((client, key));
+            let deadline = self.now.plus_millis(HANDOVER_TIMEOUT_MS);
+            self.deadlines.add(deadline, Timer::SessionHandover(key));
+        }
+    }
+
+    /// Retries the claims that waited for another node to hand over this client's session.
+    pub(super) fn on_handover_complete(&mut self, client: &ClientId) {
+        let waiting = self.log.awaiting_handover.iter();
+        let waiting = waiting.filter(|(waiting_client, _)| waiting_client == client);
+        let keys: Vec<ConnectionKey> = waiting.map(|(_, key)| *key).collect();
+        // If several connections wait, the newest one supersedes the others.
+        keys.into_iter()
+            .for_each(|key| self.claim_after_handover(key));
+    }
+
+    /// Retries a claim, without further waiting, after the handover has finished or timed out.
+    pub(super) fn claim_after_handover(&mut self, key: ConnectionKey) {
+        let waiting = &mut self.log.awaiting_handover;
+        let Some(index) = waiting
+            .iter()
+            .position(|(_, waiting_key)| *waiting_key == key)
+        else {
+            return;
+        };
+        waiting.swap_remove(index);
+        if let Some(mut pending) = self.take_pending_connect(key) {
+            pending.is_forced = true;
+            let expected_epoch = pending.expected_epoch;
+            self.propose_claim(key, pending, expected_epoch);
+        }
+    }
+
+    /// Disconnects a client that has connected to another node, which now waits for the session.
+    pub(super) fn on_handover_requested(&mut self, client: &ClientId, epoch: Epoch) {
+        if let Some(session) = self.sessions.find(client)
+            && self.sessions[session].epoch <= epoch
+            && self.sessions[session].connection.is_some()
+        {
+            let disconnect = DisconnectReason::new(ReasonCode::SessionTakenOver);
+            let output = self.drive_session(session, Input::Disconnect(disconnect));
+            self.on_session_output(session, output);
+        }
+    }
+
+    /// Whether this node holds the client's persistent session as of `epoch`, so that the cluster
+    /// need not send it.
+    pub(super) fn has_session_at_epoch(
+        &self,
+        params: &ConnectParams,
+        epoch: Option<Epoch>,
+    ) -> bool {
+        let session = self.sessions.find(&params.client_id);
+        session.is_some_and(|session| {
+            let entry = &self.sessions[session];
+            let outlives_connection = entry.session.session_expiry_s() > 0;
+            entry.persistent.is_some() && outlives_connection && Some(entry.epoch) == epoch
+        })
+    }
+
+    /// Builds the command that claims a persistent session this node already serves.
+    pub(super) fn reclaim_session_command(
+        &self,
+        session: SessionKey,
+        will: Option<Will>,
+        expected_epoch: Option<Epoch>,
+    ) -> Command {
+        let entry = &self.sessions[session];
+        Command::ClaimSession {
+            client: entry.session.client_id().clone(),
+            request: SessionRequest {
+                expected: expected_epoch,
+                clean_start: false,
+                expiry_s: entry.session.session_expiry_s(),
+                user: entry.user.as_deref().map(str::to_owned),
+                will,
+                cursors: self.shared.log.end_cursors().unwrap_or_default(),
+                has_local_state: true,
+                force_takeover: true,
+            },
+        }
+    }
+
+    /// Ends the client's local session unless `grant` continues it directly. The local copy is
+    /// stale if, for example, another node has served the session since.
+    pub(super) fn end_stale_session(&mut self, client: &ClientId, grant: &SessionGrant) {
+        let Some(session) = self.sessions.find(client) else {
+            return;
+        };
+        let entry = &self.sessions[session];
+        if entry.epoch > grant.epoch {
+            // The local session belongs to a newer claim.
+            return;
+        }
+        let is_current = entry.persistent.is_some() && Some(entry.epoch) == grant.previous_epoch;
+        if !is_current {
+            self.end_taken_over_session(session);
+        }
+    }
+
+    /// Ends a local persistent session that the cluster no longer has, as shown by a newer claim
+    /// that was granted without one.
+    pub(super) fn end_deleted_session(&mut self, client: &ClientId, claim_epoch: Epoch) {
+        let Some(session) = self.sessions.find(client) else {
+            return;
+        };
+        let entry = &self.sessions[session];
+        if entry.persistent.is_some() && entry.epoch < claim_epoch {
+            self.end_taken_over_session(session);
+        }
+    }
+
+    /// Removes the routes that a claim gave this node, unless local subscribers need them.
+    pub(super) fn drop_unused_routes(&self, grant: &SessionGrant) {
+        let unlogged = grant
+            .subscriptions
+            .iter()
+            .filter(|subscription| !subscription.is_logged());
+        for Subscription { filter, .. } in unlogged {
+            let router = self.shared.router_mut();
+            if !router.needs_route(filter) {
+                let filter = filter.clone();
+                self.propose(Command::RemoveRoute { filter }, Continuation::Nothing);
+            }
+            drop(router);
+        }
+    }
+
+    /// Marks a claimed session as offline again because no connection will use it.
+    pub(super) fn return_session(&self, client: ClientId, epoch: Epoch) {
+        let leave = Command::LeaveSession {
+            client,
+            epoch,
+            expiry_s: None,
+        };
+        self.propose(leave, Continuation::Nothing);
+    }
+
+    /// Makes a session persistent and loads its checkpoint and subscriptions from `grant`. Does
+    /// nothing if the session is already persistent on this node.
+    pub(super) fn restore_session(&mut self, session: SessionKey, grant: SessionGrant) {
+        let shard_count = self.shared.log.shards().len();
+        let entry = &mut self.sessions[session];
+        if entry.persistent.is_some() {
+            return;
+        }
+        let checkpoint = grant.checkpoint;
+        let received = received_qos2_positions(&checkpoint.cursors, shard_count as u8);
+        let awaiting_rel: Vec<PacketId> = awaiting_pubrel(&checkpoint).collect();
+        entry.session.make_persistent(&received, &awaiting_rel);
+        let persistent =
+            PersistentSession::new(grant.session, checkpoint, grant.sent_until, shard_count);
+        entry.persistent = Some(Box::new(persistent));
+        self.log.cancel_catch_up(session);
+        for subscription in grant.subscriptions {
+            self.restore_subscription(session, subscription);
+        }
+    }
+
+    fn restore_subscription(&mut self, session: SessionKey, subscription: Subscription) {
+        let is_logged = subscription.is_logged();
+        let Subscription {
+            filter,
+            since,
+            params,
+        } = subscription;
+        let subscriber = Subscriber {
+            addr: self.session_addr(session),
+            subscription_id: NonZeroU32::new(params.id),
+            options: SubscriptionOptions {
+                qos: params.qos,
+                no_local: params.no_local,
+                retain_as_published: params.retain_as_published,
+                retain_handling: RetainHandling::Never,
+            },
+            logged_since: if is_logged { since } else { Subscriber::LIVE },
+        };
+        let number = self.sessions.session_number(session);
+        let mut router = self.shared.router_mut();
+        let outcome = router.subscribe(subscriber, number, &filter);
+        if outcome.is_first {
+            // Nothing waits for this route, so pass a dummy completion guard.
+            let (dummy_guard, _) = mpsc::channel(1);
+            let continuation = Continuation::ResyncRoute {
+                filter: filter.clone(),
+                done: dummy_guard,
+            };
+            let filter = filter.clone();
+            self.propose(Command::AddRoute { filter }, continuation);
+        }
+        drop(router);
+        self.sessions[session].filters.insert(filter);
+    }
+
+    /// Proposes a command that carries the session's epoch. While the session is being reclaimed,
+    /// the command is postponed until the new epoch is known.
+    pub(super) fn propose_for_session(
+        &mut self,
+        session: SessionKey,
+        command: Command,
+        continuation: Continuation,
+    ) {
+        let entry = &mut self.sessions[session];
+        match &mut entry.persistent {
+            Some(persistent) if entry.is_reclaiming => {
+                persistent.deferred_commands.push((command, continuation));
+            }
+            _ => self.propose(command, continuation),
+        }
+    }
+
+    /// Proposes the commands postponed during a reclaim, updated to the session's current epoch.
+    pub(super) fn propose_postponed(&mut self, session: SessionKey) {
+        let entry = &mut self.sessions[session];
+        let (current_epoch, is_connected) = (entry.epoch, entry.connection.is_some());
+        let postponed = entry
+            .persistent
+            .as_mut()
+            .map(|persistent| &mut persistent.deferred_commands);
+        for (mut command, continuation) in postponed.map(std::mem::take).unwrap_or_default() {
+            match &mut command {
+                // The client has reconnected in the meantime.
+                Command::LeaveSession { .. } if is_connected => continue,
+                Command::Subscribe { request, .. } => request.epoch = current_epoch,
+                Command::Unsubscribe { epoch, .. } | Command::LeaveSession { epoch, .. } => {
+                    *epoch = current_epoch;
+                }
+                other => panic!("unexpected postponed command: {other:?}"),
+            }
+            self.propose(command, continuation);
+        }
+    }
+
+    /// Builds the command that stores a persistent session's subscription in the cluster state.
+    pub(super) fn subscribe_command(
+        &self,
+        session: SessionKey,
+        filter: TopicFilter,
+        subscriber: &Subscriber,
+    ) -> Command {
+        let entry = &self.sessions[session];
+        let options = subscriber.options;
+        let was_logged = subscriber.is_logged() && options.qos == QoS::AtMostOnce;
+        Command::Subscribe {
+            client: entry.session.client_id().clone(),
+            request: SubscriptionRequest {
+                epoch: entry.epoch,
+                subscription: Subscription {
+                    filter,
+                    since: Subscriber::LIVE,
+                    params: SubscriptionParams {
+                        qos: options.qos,
+                        no_local: options.no_local,
+                        retain_as_published: options.retain_as_published,
+                        was_logged,
+                        id: subscriber.subscription_id.map_or(0, NonZeroU32::get),
+                    },
+                },
+            },
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Carries out the actions that a session's state machine requests, such as routing a publish or
+//! closing the connection.
+
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{DeliveryOutcome, DisconnectReason, DropReason, Input, Output};
+
+use super::Reactor;
+use crate::session_table::SessionKey;
+
+impl Reactor {
+    #[inline]
+    pub(super) fn on_session_output(&mut self, session: SessionKey, output: Output<'_>) {
+        match output {
+            Output::Nothing => {}
+            Output::Publish(inbound) => self.on_inbound_publish(session, &inbound),
+            Output::Delivered { outcome, dropped } => self.record_delivery(outcome, dropped),
+            Output::Subscribe(subscribe) => self.on_subscribe(session, &subscribe),
+            Output::Unsubscribe(unsubscribe) => self.on_unsubscribe(session, &unsubscribe),
+            Output::Authenticate(auth) => self.on_reauthenticate(session, &auth),
+            Output::Will(will) => self.on_will_due(session, will),
+            Output::Close(_) => {
+                if let Some(connection) = self.sessions[session].connection {
+                    self.close_connection(connection);
+                }
+            }
+            Output::CheckpointNeeded => self.schedule_urgent_checkpoint(session),
+            Output::Release(ack_token, reason) => self.on_pubrel(session, ack_token, reason),
+            Output::ResumeDelivery => self.continue_log_reads(session),
+            Output::Detached {
+                redispatch: undelivered,
+                deferred,
+            } => {
+                self.drop_cancelled_will(session);
+                self.stop_log_reads(session, &deferred);
+                self.redispatch_all(undelivered);
+            }
+            Output::Ended {
+                will,
+                redispatch: undelivered,
+            } => {
+                self.remove_session(session, will);
+                self.redispatch_all(undelivered);
+            }
+        }
+    }
+
+    /// Updates the delivery metrics. `dropped` counts the queued messages evicted to make space.
+    pub(super) fn record_delivery(&mut self, outcome: DeliveryOutcome, dropped: usize) {
+        let metrics = &self.shared.metrics;
+        match outcome {
+            DeliveryOutcome::Sent | DeliveryOutcome::Queued => self.counters.delivered += 1,
+            DeliveryOutcome::Duplicate | DeliveryOutcome::Deferred => {}
+            DeliveryOutcome::Dropped(reason) => metrics.count_dropped(reason, 1),
+        }
+        if dropped > 0 {
+            metrics.count_dropped(DropReason::QueueFull, dropped as u64);
+        }
+    }
+
+    /// Disconnects clients whose full queue lost a QoS 1 or 2 message, so that they notice the
+    /// loss. This is deferred because ending a session during delivery would invalidate the
+    /// targets.
+    pub(super) fn disconnect_overflowed(&mut self) {
+        for (session, number) in std::mem::take(&mut self.overflowed) {
+            let entry = self.sessions.get(session);
+            let is_connected = entry.is_some_and(|entry| {
+                entry.session.number() == number && entry.connection.is_some()
+            });
+            if is_connected {
+                let disconnect = DisconnectReason::new(ReasonCode::QuotaExceeded);
+                let output = self.drive_session(session, Input::Disconnect(disconnect));
+                self.on_session_output(session, output);
+            }
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Consumes the message log for shared-subscription groups that have a persistent member.
+//!
+//! For each group, one reactor per node fetches messages from the shard leaders and delivers them
+//! to the node's members. Each message carries a `DeliveryLease`; dropping the lease without an ack
+//! returns the message to the group.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::Assignment;
+use quorate_model::retained::QoS;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::session::{DeliveryLease, DeliveryOutcome, DropReason, GroupNumber};
+use quorate_mqtt::time::MonotonicTime;
+
+use super::Reactor;
+use super::publish::MAX_MEMBER_ATTEMPTS;
+use crate::deadlines::Timer;
+use crate::message_log::{GroupConsumer, MemberStatus};
+use crate::routing::{RedispatchReason, Target};
+
+/// How often to collect the members' acks and returned messages.
+const ACK_POLL_INTERVAL_MS: u64 = 64;
+/// How often to scan for local groups that have gained a route to the message log.
+const GROUP_SCAN_INTERVAL_MS: u64 = 1_000;
+
+/// The groups for which this reactor fetches messages.
+#[derive(Debug, Default)]
+pub(super) struct GroupConsumers {
+    /// For each group, one consumer per shard.
+    consumers: BTreeMap<TopicFilter, Vec<GroupConsumer>>,
+    is_timer_armed: bool,
+    /// When `scan_groups` last ran.
+    last_scan: MonotonicTime,
+}
+
+impl Reactor {
+    /// Called when a group gains a member or one of its members reconnects.
+    pub(super) fn on_group_member_connected(&mut self, group: &TopicFilter) {
+        self.ensure_group_consumers(group);
+        if !self.groups.is_timer_armed {
+            self.arm_group_timer();
+        }
+    }
+
+    /// Checks all groups assigned to this reactor: their first persistent member may have
+    /// subscribed on another node.
+    fn scan_groups(&mut self) {
+        let mut is_log_used = false;
+        let control = &self.shared.control;
+        control.view(&mut |view| is_log_used = view.is_log_used());
+        if !is_log_used {
+            return;
+        }
+        let router = self.shared.router();
+        let is_assigned_here =
+            |group: &&TopicFilter| self.shared.owning_reactor(group.as_str()) == self.number;
+        let local_groups: Vec<TopicFilter> =
+            router.groups().filter(is_assigned_here).cloned().collect();
+        drop(router);
+        local_groups
+            .iter()
+            .for_each(|group| self.ensure_group_consumers(group));
+    }
+
+    /// Starts consuming for the group if it needs messages from the log and has no consumers yet.
+    fn ensure_group_consumers(&mut self, group: &TopicFilter) {
+        if self.groups.consumers.contains_key(group) || self.group_log_revision(group).is_none() {
+            return;
+        }
+        self.open_log();
+        let consumers = (0..self.log.dispatched.len()).map(|_| GroupConsumer::default());
+        self.groups
+            .consumers
+            .insert(group.clone(), consumers.collect());
+        self.fetch_for_group(group);
+    }
+
+    /// Returns the view revision if this node should fetch for the group: it is not fenced, a local
+    /// member is connected, and the group has a route to the log.
+    fn group_log_revision(&self, group: &TopicFilter) -> Option<Revision> {
+        if self.is_fenced || self.shared.router().connected_group(group).is_none() {
+            return None;
+        }
+        let mut revision = None;
+        self.shared.control.view(&mut |view| {
+            let is_logged = view.has_route(NodeId::LOG, group);
+            revision = is_logged.then(|| view.revision());
+        });
+        revision
+    }
+
+    fn group_member_status(
+        &self,
+        group: &TopicFilter,
+        log_revision: Option<Revision>,
+    ) -> MemberStatus {
+        match log_revision {
+            None => MemberStatus::Offline,
+            Some(_) if self.shared.router().has_ready_member(group) => MemberStatus::Ready,
+            Some(_) => MemberStatus::Busy,
+        }
+    }
+
+    fn arm_group_timer(&mut self) {
+        let delay_ms = match self.groups.consumers.is_empty() {
+            true => GROUP_SCAN_INTERVAL_MS,
+            false => ACK_POLL_INTERVAL_MS,
+        };
+        self.groups.is_timer_armed = true;
+        self.deadlines
+            .add(self.now.plus_millis(delay_ms), Timer::GroupFetch);
+    }
+
+    pub(super) fn on_group_timer(&mut self) {
+        self.groups.is_timer_armed = false;
+        let is_scan_due = self.groups.last_scan.plus_millis(GROUP_SCAN_INTERVAL_MS) <= self.now;
+        let groups: Vec<TopicFilter> = self.groups.consumers.keys().cloned().collect();
+        for group in groups {
+            if is_scan_due && let Some(consumers) = self.groups.consumers.get_mut(&group) {
+                consumers
+                    .iter_mut()
+                    .for_each(GroupConsumer::poll_commit_progress);
+            }
+            self.fetch_for_group(&group);
+        }
+        if is_scan_due {
+            self.groups.last_scan = self.now;
+            self.scan_groups();
+        }
+        let has_groups = self.shared.router().groups().next().is_some();
+        if has_groups || !self.groups.consumers.is_empty() {
+            self.arm_group_timer();
+        }
+    }
+
+    /// Reports acks and requests more messages from each shard. Removes the group's consumers once
+    /// they are idle and no longer needed.
+    fn fetch_for_group(&mut self, group: &TopicFilter) {
+        let log_revision = self.group_log_revision(group);
+        let members = self.group_member_status(group, log_revision);
+        let affinity = self.shared.config.shared_strategy.affinity();
+        let Some(consumers) = self.groups.consumers.get_mut(group) else {
+            return;
+        };
+        for (shard, consumer) in (0..).zip(consumers.iter_mut()) {
+            consumer.collect_outcomes();
+            let min_revision = log_revision.unwrap_or_default();
+            if let Some(request) =
+                consumer.next_fetch(shard, group, min_revision, members, affinity)
+            {
+                self.shared.send_group_fetch(self.number, request);
+            }
+        }
+        if log_revision.is_none() && consumers.iter().all(GroupConsumer::is_idle) {
+            self.groups.consumers.remove(group);
+        }
+    }
+
+    /// Handles the response to a fetch. `assignment` is `None` if there was no response, and
+    /// `Some(None)` if the log has nothing for the group.
+    pub(super) fn on_group_assignment(
+        &mut self,
+        group: &TopicFilter,
+        shard: u8,
+        assignment: Option<Option<Assignment>>,
+    ) {
+        let Some(consumer) = self.group_consumer_mut(group, shard) else {
+            return;
+        };
+        if matches!(assignment, Some(None)) {
+            return consumer.reset();
+        }
+        let assignment = assignment.flatten();
+        consumer.on_response(assignment.as_ref());
+        if let Some(assignment) = assignment {
+            self.deliver_assignment(group, shard, &assignment);
+        }
+        let log_revision = self.group_log_revision(group);
+        let members = self.group_member_status(group, log_revision);
+        let affinity = self.shared.config.shared_strategy.affinity();
+        let Some(consumer) = self.group_consumer_mut(group, shard) else {
+            return;
+        };
+        // If members returned messages, they have no capacity: leave the next fetch to the timer.
+        if !consumer.collect_outcomes()
+            && let Some(min_revision) = log_revision
+            && let Some(request) =
+                consumer.next_fetch(shard, group, min_revision, members, affinity)
+        {
+            self.shared.send_group_fetch(self.number, request);
+        }
+    }
+
+    fn group_consumer_mut(&mut self, group: &TopicFilter, shard: u8) -> Option<&mut GroupConsumer> {
+        let consumers = self.groups.consumers.get_mut(group)?;
+        consumers.get_mut(usize::from(shard))
+    }
+
+    fn deliver_assignment(&mut self, group: &TopicFilter, shard: u8, assignment: &Assignment) {
+        for fetched in assignment.batch.messages() {
+            let consumer = self.group_consumer_mut(group, shard);
+            let lease = consumer
+                .and_then(|consumer| consumer.lease(fetched.offset, assignment.is_redelivery));
+            let group_number: Option<GroupNumber> = self.shared.router().connected_group(group);
+            let (Some(lease), Some(group_number)) = (lease, group_number) else {
+                continue;
+            };
+            let Some(logged) = self.decode_logged(shard, &fetched) else {
+                lease.ack();
+                continue;
+            };
+            let mut routed = std::mem::take(&mut self.scratch.routed);
+            let router = self.shared.router();
+            let message = &logged.message;
+            router.route_to_group(group_number, message, self.number, &mut routed);
+            drop(router);
+            routed.attach_lease(&lease);
+            drop(lease);
+            self.deliver_all(&logged.message, &mut routed);
+            self.scratch.routed = routed;
+            if self.needs_early_flush {
+                self.flush_large_outputs();
+            }
+        }
+    }
+
+    /// Delivers a leased message to a member. If neither it nor a fallback member takes the
+    /// message, the lease is dropped and the message returns to the group.
+    pub(super) fn deliver_leased(
+        &mut self,
+        message: &MessageRef<'_>,
+        mut target: Target,
+        lease: &Arc<DeliveryLease>,
+    ) {
+        if self.sessions[target.session].connection.is_none() {
+            return;
+        }
+        let (outcome, dropped) = self.deliver_to_session(message, &mut target, None);
+        let is_full = outcome == DeliveryOutcome::Dropped(DropReason::QueueFull);
+        if is_full {
+            lease.mark_queue_full();
+        }
+        if (is_full || outcome == DeliveryOutcome::Dropped(DropReason::TooLarge))
+            && let Some(group) = target.group
+            && target.attempts < MAX_MEMBER_ATTEMPTS
+        {
+            let reason = RedispatchReason::Declined {
+                attempts: target.attempts + 1,
+            };
+            if self.deliver_to_fallback_member(message, target.session, group, reason, Some(lease))
+            {
+                return;
+            }
+        }
+        let is_finished = match outcome {
+            DeliveryOutcome::Sent => message.meta.qos.min(target.qos) == QoS::AtMostOnce,
+            DeliveryOutcome::Dropped(DropReason::Expired) => true,
+            // Give up on an oversized message, unless some member declined only because its queue
+            // was full.
+            DeliveryOutcome::Dropped(DropReason::TooLarge) => !lease.hit_full_queue(),
+            DeliveryOutcome::Dropped(DropReason::QueueFull | DropReason::Offline) => return,
+            DeliveryOutcome::Queued | DeliveryOutcome::Duplicate | DeliveryOutcome::Deferred => {
+                false
+            }
+        };
+        if is_finished {
+            lease.ack();
+        }
+        self.record_delivery(outcome, dropped);
+    }
+}

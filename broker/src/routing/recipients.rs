@@ -1,0 +1,102 @@
+//! The result of routing one message on one reactor (broker thread): the local sessions to deliver
+//! it to, and the other reactors to pass it to.
+
+use std::sync::Arc;
+
+use quorate_model::stable_hash::ClientHash;
+use quorate_mqtt::message::{MessageRef, SessionNumber};
+use quorate_mqtt::session::{DeliveryLease, GroupNumber};
+
+use super::group::Member;
+use super::subscriber::Subscriber;
+use super::target::Target;
+use crate::session_addr::{ReactorNumber, ReactorSet};
+use crate::session_table::SessionTable;
+
+#[derive(Debug, Default)]
+pub(crate) struct Recipients {
+    /// The sessions of this reactor.
+    pub(crate) targets: Vec<Target>,
+    /// Other reactors with matching non-shared subscribers.
+    pub(crate) other_reactors: ReactorSet,
+    /// The chosen shared subscription members that live on other reactors.
+    pub(crate) remote_members: Vec<RemoteMember>,
+}
+
+/// A shared subscription member on another reactor of this node.
+#[derive(Debug)]
+pub(crate) struct RemoteMember {
+    pub(crate) reactor: ReactorNumber,
+    pub(crate) target: Target,
+    /// Detects whether the session has been removed or replaced by the time the message arrives.
+    pub(crate) session_number: SessionNumber,
+}
+
+impl Recipients {
+    /// Returns whether the message has any recipient.
+    pub(crate) const fn is_matched(&self) -> bool {
+        !self.targets.is_empty()
+            || !self.remote_members.is_empty()
+            || !self.other_reactors.is_empty()
+    }
+
+    /// Adds sessions of this reactor, honouring No Local. Pass a `stamp` unique to the message if
+    /// several filters match: a session's overlapping subscriptions are then merged into one
+    /// target.
+    pub(super) fn add(
+        &mut self,
+        subscribers: &[Subscriber],
+        message: &MessageRef<'_>,
+        stamp: Option<u32>,
+        sessions: &mut SessionTable,
+    ) {
+        let publisher = message.meta.publisher;
+        for subscriber in subscribers {
+            let session = subscriber.addr.session;
+            if subscriber.options.no_local
+                && publisher
+                    == Some(ClientHash::from_client(
+                        sessions[session].session.client_id(),
+                    ))
+            {
+                continue;
+            }
+            let existing_index =
+                stamp.and_then(|stamp| sessions.stamp(session, stamp, self.targets.len()));
+            match existing_index {
+                Some(existing_index) => self.targets[existing_index].merge(subscriber),
+                None => self.targets.push(Target::from_subscriber(subscriber, None)),
+            }
+        }
+    }
+
+    /// Attaches the lease on a shared subscription message from the message log. If the lease is
+    /// dropped without an ack, the message is redelivered.
+    pub(crate) fn attach_lease(&mut self, lease: &Arc<DeliveryLease>) {
+        let remote_targets = self
+            .remote_members
+            .iter_mut()
+            .map(|member| &mut member.target);
+        for target in self.targets.iter_mut().chain(remote_targets) {
+            target.lease = Some(Arc::clone(lease));
+        }
+    }
+
+    pub(super) fn add_member(
+        &mut self,
+        member: &Member,
+        group: GroupNumber,
+        this_reactor: ReactorNumber,
+    ) {
+        let target = Target::from_subscriber(&member.subscriber, Some(group));
+        let reactor = member.subscriber.addr.reactor;
+        match reactor == this_reactor {
+            true => self.targets.push(target),
+            false => self.remote_members.push(RemoteMember {
+                reactor,
+                target,
+                session_number: member.session_number,
+            }),
+        }
+    }
+}

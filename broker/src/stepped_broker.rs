@@ -1,0 +1,101 @@
+//! A broker without threads, for the deterministic simulator. It runs the production reactors
+//! (event loops), but each advances only when the caller steps it.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mio::Events;
+use quorate_model::ids::Timestamp;
+use tokio::sync::oneshot;
+
+use crate::authentication::Authenticator;
+use crate::broker::{StartError, create_polls};
+use crate::config::BrokerConfig;
+use crate::connection::Socket;
+use crate::control_plane::ControlPlane;
+use crate::listener::Listener;
+use crate::mailbox::{AcceptedSocket, ReactorEvent};
+use crate::peers::Peers;
+use crate::reactor::{Clock, Reactor};
+use crate::session_addr::ReactorNumber;
+use crate::shared::Shared;
+
+const EVENT_CAPACITY: usize = 256;
+
+/// A broker that is driven by calls to [`SteppedBroker::turn`].
+///
+/// It uses the clock of the tokio runtime in which it is created and stepped, so time can be
+/// paused. It binds no sockets: clients are attached with [`SteppedBroker::accept`].
+pub struct SteppedBroker {
+    shared: Arc<Shared>,
+    reactors: Vec<Reactor>,
+    events: Events,
+}
+
+impl SteppedBroker {
+    /// Creates the broker and its reactors without starting any thread.
+    pub fn start(
+        config: BrokerConfig,
+        control: Arc<dyn ControlPlane>,
+        peers: Peers,
+        wall_clock: fn() -> Timestamp,
+    ) -> Result<Self, StartError> {
+        let authenticator = Authenticator::new(&config.authentication)?;
+        let listeners = config.listeners.iter().cloned().map(Listener::new);
+        let listeners = listeners.collect::<Result<_, _>>()?;
+        let (polls, mailboxes) = create_polls(config.threads)?;
+        let (shared_peers, clock) = (peers.clone(), Clock::with_wall_clock(wall_clock));
+        let shared = Arc::new(Shared::new(
+            config,
+            listeners,
+            control,
+            authenticator,
+            mailboxes,
+            shared_peers,
+            clock,
+        ));
+        let reactors = polls.into_iter().enumerate().map(|(index, poll)| {
+            let reactor = ReactorNumber::new(index);
+            Reactor::new(reactor, poll, Arc::clone(&shared), Vec::new())
+        });
+        let reactors = reactors.collect::<io::Result<_>>()?;
+        peers.attach(&shared);
+        Ok(Self {
+            shared,
+            reactors,
+            events: Events::with_capacity(EVENT_CAPACITY),
+        })
+    }
+
+    /// Serves `stream` as a client connection of the first listener. The client holds the other
+    /// end.
+    pub fn accept(&self, stream: UnixStream) -> io::Result<()> {
+        stream.set_nonblocking(true)?;
+        let (presence, _) = oneshot::channel();
+        let timeout = self.shared.listeners[0].config.first_packet_timeout;
+        let now = self.shared.clock.now();
+        self.shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {
+            listener_index: 0,
+            socket: Socket::Bridge {
+                stream: mio::net::UnixStream::from_std(stream),
+                has_verified_cert: false,
+                _drop_guard: presence,
+            },
+            peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            connect_deadline: now.plus_millis(timeout.as_millis() as u64),
+        }));
+        Ok(())
+    }
+
+    pub const fn reactor_count(&self) -> usize {
+        self.reactors.len()
+    }
+
+    /// Runs one iteration of a reactor's event loop without blocking.
+    pub fn turn(&mut self, reactor: usize) -> io::Result<()> {
+        self.reactors[reactor].turn(&mut self.events, Some(Duration::ZERO))
+    }
+}

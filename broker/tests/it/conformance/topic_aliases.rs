@@ -1,0 +1,254 @@
+//! Conformance tests for MQTT 5 topic aliases, from client to broker and from broker to client.
+//!
+//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
+//! 5.0, `v3` is MQTT 3.1.1).
+
+use std::collections::BTreeMap;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::limits::Limits;
+use quorate_mqtt::packet::Packet;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use super::connect::persistent_connect;
+use super::raw_packets::{RawConnect, publish};
+use crate::support::{Client, TestBroker, message};
+
+conformance! {
+    aliases_up_to_maximum_are_accepted: v5 ["3.3.2-12"];
+    alias_above_maximum_closes_connection: v5 ["3.3.2-12", "4.13.1-1"];
+    alias_zero_closes_connection: v5 ["3.3.2-8"];
+    unmapped_alias_closes_connection: v5 ["3.3.2-7", "4.13.1-1"];
+    alias_can_be_remapped: v5 ["3.3.2-12"];
+    inbound_aliases_are_per_connection: v5 ["3.3.2-7"];
+    outbound_aliases_are_per_connection: v5 ["3.3.2-7"];
+    outbound_aliases_respect_client_maximum:
+        v5 ["3.1.2-26", "3.3.2-8", "3.3.2-10", "3.3.2-11"];
+    client_without_alias_support_gets_no_aliases: v5 ["3.1.2-27"];
+}
+
+fn alias_property(alias: u16) -> Vec<u8> {
+    let [high, low] = alias.to_be_bytes();
+    vec![0x23, high, low]
+}
+
+fn publish_with_alias(flags: u8, topic: &str, alias: u16, payload: &[u8]) -> Vec<u8> {
+    let id = (flags > 0).then_some(alias);
+    publish(
+        Version::V5,
+        flags,
+        topic,
+        id,
+        &alias_property(alias),
+        payload,
+    )
+}
+
+fn connect_and_read_alias_maximum(client: &mut Client) -> u16 {
+    let connack = client.connect(&persistent_connect(Version::V5, "client", false));
+    match connack.packet() {
+        Packet::ConnAck(connack) => connack.capabilities.topic_alias_maximum,
+        other => panic!("expected a CONNACK, got {other:?}"),
+    }
+}
+
+fn aliases_up_to_maximum_are_accepted() {
+    let broker = TestBroker::start();
+    let mut watcher = broker.client(Version::V5, "watcher");
+    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut client = broker.open_socket(Version::V5);
+    let maximum = connect_and_read_alias_maximum(&mut client);
+    assert!(maximum > 0);
+    for alias in 1..=maximum {
+        client.send_bytes(&publish_with_alias(0, &format!("t/{alias}"), alias, b"set"));
+    }
+    for alias in (1..=maximum).rev() {
+        client.send_bytes(&publish_with_alias(0, "", alias, b"used"));
+    }
+    for alias in 1..=maximum {
+        watcher.expect_message(&format!("t/{alias}"), b"set");
+    }
+    for alias in (1..=maximum).rev() {
+        watcher.expect_message(&format!("t/{alias}"), b"used");
+    }
+    client.send_bytes(&publish_with_alias(0b0010, "", 1, b"qos 1"));
+    assert_eq!(client.receive().first_byte, 0x40);
+    watcher.expect_message("t/1", b"qos 1");
+}
+
+fn alias_above_maximum_closes_connection() {
+    let broker = TestBroker::start();
+    let mut client = broker.open_socket(Version::V5);
+    let maximum = connect_and_read_alias_maximum(&mut client);
+    for alias in [maximum + 1, u16::MAX] {
+        let mut client = broker.client(Version::V5, "hostile");
+        client.send_bytes(&publish_with_alias(0, "t", alias, b"x"));
+        client.expect_disconnect(ReasonCode::TopicAliasInvalid);
+    }
+    // With aliases disabled, the CONNACK advertises a maximum of 0 and any alias is invalid.
+    let broker = TestBroker::with_limits(Limits {
+        topic_alias_maximum: 0,
+        ..Limits::default()
+    });
+    let mut client = broker.open_socket(Version::V5);
+    assert_eq!(connect_and_read_alias_maximum(&mut client), 0);
+    client.send_bytes(&publish_with_alias(0, "t", 1, b"x"));
+    client.expect_disconnect(ReasonCode::TopicAliasInvalid);
+}
+
+fn alias_zero_closes_connection() {
+    let broker = TestBroker::start();
+    for topic in ["t", ""] {
+        let mut client = broker.client(Version::V5, "hostile");
+        client.send_bytes(&publish_with_alias(0, topic, 0, b"x"));
+        client.expect_disconnect(ReasonCode::TopicAliasInvalid);
+    }
+}
+
+fn unmapped_alias_closes_connection() {
+    let broker = TestBroker::start();
+    for bytes in [
+        publish_with_alias(0, "", 1, b"x"),
+        [
+            publish_with_alias(0, "t", 1, b"x"),
+            publish_with_alias(0, "", 2, b"x"),
+        ]
+        .concat(),
+        publish(Version::V5, 0, "", None, &[], b"x"),
+    ] {
+        let mut client = broker.client(Version::V5, "hostile");
+        client.send_bytes(&bytes);
+        client.expect_disconnect(ReasonCode::ProtocolError);
+    }
+}
+
+fn alias_can_be_remapped() {
+    let broker = TestBroker::start();
+    let mut watcher = broker.client(Version::V5, "watcher");
+    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut client = broker.client(Version::V5, "client");
+    for topic in ["a", "b", "a"] {
+        client.send_bytes(&publish_with_alias(0, topic, 1, b"set"));
+        client.send_bytes(&publish_with_alias(0, "", 1, b"used"));
+        watcher.expect_message(topic, b"set");
+        watcher.expect_message(topic, b"used");
+    }
+}
+
+fn inbound_aliases_are_per_connection() {
+    let broker = TestBroker::start();
+    let connect = persistent_connect(Version::V5, "client", false);
+    let mut client = broker.connect(&connect);
+    client.send_bytes(&publish_with_alias(0b0010, "t", 1, b"x"));
+    assert_eq!(client.receive().first_byte, 0x40);
+    client.close_without_disconnect();
+    let mut client = broker.connect(&connect);
+    client.send_bytes(&publish_with_alias(0b0010, "", 1, b"x"));
+    client.expect_disconnect(ReasonCode::ProtocolError);
+    // Aliases are not shared between clients either.
+    let mut first_client = broker.client(Version::V5, "one");
+    first_client.send_bytes(&publish_with_alias(0b0010, "t", 1, b"x"));
+    assert_eq!(first_client.receive().first_byte, 0x40);
+    let mut second_client = broker.client(Version::V5, "other");
+    second_client.send_bytes(&publish_with_alias(0, "", 1, b"x"));
+    second_client.expect_disconnect(ReasonCode::ProtocolError);
+}
+
+/// A client that tracks the aliases that the broker assigns during one connection.
+struct AliasResolver {
+    client: Client,
+    alias_maximum: u16,
+    topics: BTreeMap<u16, String>,
+}
+
+impl AliasResolver {
+    fn connect(broker: &TestBroker, alias_maximum: u16) -> Self {
+        let mut connect = persistent_connect(Version::V5, "resolving", false);
+        connect.topic_alias_maximum = alias_maximum;
+        Self {
+            client: broker.connect(&connect),
+            alias_maximum,
+            topics: BTreeMap::new(),
+        }
+    }
+
+    /// Expects a PUBLISH that resolves to `topic`. Returns whether it carried an alias.
+    fn expect_topic(&mut self, topic: &str) -> bool {
+        let received = self.client.receive();
+        let publish = received.as_publish();
+        let Some(alias) = publish.topic_alias else {
+            assert_eq!(publish.topic, topic);
+            return false;
+        };
+        assert!(alias.get() <= self.alias_maximum, "{alias}");
+        if !publish.topic.is_empty() {
+            self.topics.insert(alias.get(), publish.topic.to_owned());
+        }
+        assert_eq!(
+            self.topics.get(&alias.get()).map(String::as_str),
+            Some(topic)
+        );
+        true
+    }
+}
+
+/// Publishes twice to each of 20 topics and returns the topics in publish order.
+fn publish_to_topics_twice(broker: &TestBroker) -> Vec<String> {
+    let mut publisher = broker.client(Version::V5, "publisher");
+    let topics: Vec<String> = (0..40).map(|number| format!("t/{}", number % 20)).collect();
+    for topic in &topics {
+        publisher.publish(&message(topic, QoS::ExactlyOnce, b"x"));
+    }
+    topics
+}
+
+fn outbound_aliases_respect_client_maximum() {
+    let broker = TestBroker::start();
+    for maximum in [1, 2, 10, u16::MAX] {
+        let mut resolver = AliasResolver::connect(&broker, maximum);
+        resolver.client.subscribe_to("t/+", QoS::AtMostOnce);
+        let topics = publish_to_topics_twice(&broker);
+        let aliased = topics.iter().filter(|topic| resolver.expect_topic(topic));
+        assert!(
+            aliased.count() > 0,
+            "no alias was used with a maximum of {maximum}"
+        );
+    }
+}
+
+/// An unacknowledged message keeps the session state alive across reconnects; the aliases must
+/// still be reset.
+fn outbound_aliases_are_per_connection() {
+    let broker = TestBroker::start();
+    let mut resolver = AliasResolver::connect(&broker, 16);
+    resolver.client.subscribe_to("unacked", QoS::AtLeastOnce);
+    let mut publisher = broker.client(Version::V5, "publisher");
+    publisher.publish(&message("unacked", QoS::AtLeastOnce, b"x"));
+    assert!(resolver.expect_topic("unacked"), "no alias was used");
+    resolver.client.close_without_disconnect();
+    for maximum in [16, 16, 2, 16] {
+        let mut resolver = AliasResolver::connect(&broker, maximum);
+        resolver.expect_topic("unacked");
+        resolver.client.subscribe_to("t/+", QoS::AtMostOnce);
+        for topic in publish_to_topics_twice(&broker) {
+            resolver.expect_topic(&topic);
+        }
+        resolver.client.close_without_disconnect();
+    }
+}
+
+fn client_without_alias_support_gets_no_aliases() {
+    let broker = TestBroker::start();
+    for property in [&[][..], &[0x22, 0, 0]] {
+        let mut client = broker.open_socket(Version::V5);
+        let connect = RawConnect::new(Version::V5, "client").property(property);
+        client.send_bytes(&connect.encode());
+        assert_eq!(client.receive().first_byte, 0x20);
+        client.subscribe_to("t/+", QoS::AtMostOnce);
+        for topic in publish_to_topics_twice(&broker) {
+            let received = client.expect_message(&topic, b"x");
+            assert_eq!(received.as_publish().topic_alias, None);
+        }
+    }
+}

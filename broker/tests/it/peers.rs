@@ -1,0 +1,380 @@
+//! Tests of a broker as a cluster member: its behaviour once its lease has expired, and its
+//! handling of valid and invalid messages forwarded by other nodes (peers).
+
+#[path = "../../../transport/tests/it/support/mod.rs"]
+mod network;
+
+use std::num::NonZeroU16;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use network::{NodeBuilder, SECOND, new_ca, node_name};
+use quorate_broker::{Broker, ControlPlane, Peers, ServingLease, VisibilityWait};
+use quorate_model::cluster::member::{Liveness, Member, Roles};
+use quorate_model::ids::{Incarnation, NodeId};
+use quorate_model::retained::{Message, QoS, RetainedQuota};
+use quorate_model::state::change::Change;
+use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::limits::Limits;
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
+use quorate_mqtt::version::Version;
+use quorate_transport::{
+    Caller, CertificateAuthority, ForwardHandler, KnownPeer, OneWayReceiver, OneWaySender, Serve,
+    Service, dispatch_forwarded,
+};
+use tokio::time::Instant;
+
+use crate::support::{Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, message, to_packet_id};
+
+/// Passes incoming one-way streams from the cluster transport to the broker.
+struct BrokerService(Peers);
+
+impl Serve for BrokerService {
+    fn serve(&self, _: Caller, _: Service, _: Bytes) -> BoxFuture<'static, Bytes> {
+        std::future::ready(Bytes::new()).boxed()
+    }
+
+    fn receive(
+        &self,
+        peer: KnownPeer,
+        service: Service,
+        stream: OneWayReceiver,
+    ) -> BoxFuture<'static, ()> {
+        dispatch_forwarded(Arc::new(self.0.clone()), peer, service, stream).boxed()
+    }
+}
+
+/// Returns a view with node 1, which is under test, and node 2 in its second incarnation.
+fn two_node_view() -> ClusterView {
+    let mut view = ClusterView::new(1);
+    view.set_local_node(NodeId::new(1));
+    for (id, incarnation) in [(1, 1), (2, 2)] {
+        view.apply_change(&Change::MemberSet(Member {
+            id: NodeId::new(id),
+            name: node_name(id),
+            roles: Roles::Replicant,
+            key: [0; 32],
+            addresses: Vec::new(),
+            version: String::new(),
+            election_slot: None,
+            incarnation: Incarnation::new(incarnation),
+            liveness: Liveness::Up,
+            retiring: false,
+        }));
+    }
+    view
+}
+
+/// An arbitrary ID for the sender's link to the node under test.
+const LINK_ID: u64 = 7;
+
+/// Encodes the frame that starts a forwarding stream: kind 0, link ID and incarnation.
+fn opening_frame() -> Vec<u8> {
+    [&[0], &LINK_ID.to_le_bytes()[..], &1_u64.to_le_bytes()[..]].concat()
+}
+
+/// Encodes a batch frame on lane 0 that holds one QoS 0 message.
+fn batch_frame(sequence: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
+    let mut bytes = vec![1, 0];
+    bytes.extend(sequence.to_le_bytes());
+    bytes.push(0);
+    bytes.extend((topic.len() as u16).to_le_bytes());
+    bytes.extend(topic.as_bytes());
+    bytes.extend(0_u32.to_le_bytes());
+    bytes.extend((payload.len() as u32).to_le_bytes());
+    bytes.extend(payload);
+    bytes
+}
+
+/// The broker checks the lease deadline itself, so it needs no notification even after a long
+/// stall.
+#[test]
+fn expired_lease_withholds_acks() {
+    let peers = Peers::default();
+    let control_plane = Arc::new(LocalControlPlane::new());
+    let broker =
+        Broker::start_with_peers(TestBroker::default_config(), control_plane, peers.clone())
+            .unwrap();
+    let mut client = Client::open(broker.addresses()[0], Version::V5);
+    client.connect(&Connect::new(Version::V5, "c"));
+    let publish = message("t", QoS::AtLeastOnce, b"x");
+    peers.set_lease(ServingLease::Until(Instant::now() + 60 * SECOND));
+    client.publish(&publish);
+    peers.set_lease(ServingLease::Until(Instant::now() + SECOND / 5));
+    std::thread::sleep(SECOND / 4);
+    client.send(&Packet::Publish(publish.clone()));
+    client.expect_nothing_pending();
+    peers.set_lease(ServingLease::Until(Instant::now() + 60 * SECOND));
+    assert!(matches!(client.receive().packet(), Packet::PubAck(_)));
+    client.publish(&publish);
+    drop(client);
+    broker.drain().unwrap();
+}
+
+/// The client may have moved to another node by now and receive the messages there.
+#[test]
+fn expired_lease_withholds_logged_messages() {
+    let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
+    let config = TestBroker::default_config();
+    let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
+    control_plane.enable_message_log();
+    let [mut subscriber, mut publisher] = ["subscriber", "publisher"].map(|id| {
+        let mut client = Client::open(broker.addresses()[0], Version::V5);
+        let mut connect = Connect::new(Version::V5, id);
+        connect.session_expiry_s = Some(60);
+        client.connect(&connect);
+        client
+    });
+    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    publisher.publish(&message("t", QoS::AtLeastOnce, b"before"));
+    subscriber.expect_and_ack("t", b"before");
+    peers.set_lease(ServingLease::Expired);
+    publisher.send(&Packet::Publish(message("t", QoS::AtLeastOnce, b"logged")));
+    subscriber.expect_nothing_pending();
+    peers.set_lease(ServingLease::Unlimited);
+    subscriber.expect_and_ack("t", b"logged");
+    assert!(matches!(publisher.receive().packet(), Packet::PubAck(_)));
+    drop((subscriber, publisher));
+    broker.drain().unwrap();
+}
+
+/// The SUBACK waits for a commit even though another client has the same filter, because the
+/// cluster may have removed the route. A QoS 2 publish waits for the lease, but PINGREQ is still
+/// answered.
+#[test]
+fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
+    let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
+    let config = TestBroker::default_config();
+    let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
+    let [mut first, mut second] = ["first", "second"].map(|id| {
+        let mut client = Client::open(broker.addresses()[0], Version::V5);
+        client.connect(&Connect::new(Version::V5, id));
+        client
+    });
+    first.subscribe_to("t", QoS::ExactlyOnce);
+    peers.set_lease(ServingLease::Expired);
+    control_plane.pause_commits();
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    second.send_subscribe(1, &[("t", options)]);
+    second.expect_nothing_pending();
+    control_plane.resume_commits();
+    assert!(matches!(second.receive().packet(), Packet::SubAck(_)));
+    let mut publish = message("t", QoS::ExactlyOnce, b"parked");
+    publish.packet_id = Some(to_packet_id(2));
+    second.send(&Packet::Publish(publish));
+    second.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"at once")));
+    let mut with_alias = message("t", QoS::AtMostOnce, b"after it");
+    with_alias.topic_alias = NonZeroU16::new(1);
+    second.send(&Packet::Publish(with_alias));
+    second.send(&Packet::PingReq);
+    second.expect_message("t", b"at once");
+    assert!(matches!(second.receive().packet(), Packet::PingResp));
+    second.expect_nothing_pending();
+    first.expect_message("t", b"at once");
+    first.expect_nothing_pending();
+    peers.set_lease(ServingLease::Unlimited);
+    first.expect_and_ack("t", b"parked");
+    first.expect_and_ack("t", b"after it");
+    second.expect_message("t", b"parked");
+    assert!(matches!(second.receive().packet(), Packet::PubRec(_)));
+    second.expect_message("t", b"after it");
+    drop((first, second));
+    broker.drain().unwrap();
+}
+
+/// A node that has not seen the subscription would acknowledge matching messages without logging
+/// them for the session.
+#[tokio::test(flavor = "multi_thread")]
+async fn persistent_subscription_waits_until_visible_on_all_nodes() {
+    let cluster = TestCluster::start();
+    cluster.control_plane.enable_message_log();
+    let mut connect = Connect::new(Version::V5, "persistent");
+    connect.session_expiry_s = Some(60);
+    let mut client = Client::open(cluster.broker.addresses()[0], Version::V5);
+    client.connect(&connect);
+    cluster.control_plane.take_visibility_waits();
+    client.subscribe_to("t", QoS::AtLeastOnce);
+    let waits = cluster.control_plane.take_visibility_waits();
+    assert!(
+        matches!(waits[..], [(_, VisibilityWait::UntilLeaseExpiry)]),
+        "{waits:?}"
+    );
+    client.subscribe_to("u", QoS::AtMostOnce);
+    cluster.control_plane.take_visibility_waits();
+    // A repeated SUBSCRIBE waits for the revision of the original one.
+    client.subscribe_to("t", QoS::ExactlyOnce);
+    assert_eq!(cluster.control_plane.take_visibility_waits(), waits);
+}
+
+/// The broker under test, running as node 1 with a cluster transport that peers can send to.
+struct TestCluster {
+    broker: Broker,
+    control_plane: Arc<LocalControlPlane>,
+    ca: CertificateAuthority,
+    node: network::Node,
+}
+
+impl TestCluster {
+    fn start() -> Self {
+        let peers = Peers::default();
+        let control_plane = Arc::new(LocalControlPlane::new());
+        let config = TestBroker::default_config();
+        let broker =
+            Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
+        let ca = new_ca(1);
+        let node = NodeBuilder {
+            roles: Roles::Replicant,
+            handler: Arc::new(BrokerService(peers.clone())),
+            ..NodeBuilder::new(1, &ca)
+        };
+        let node = node.start();
+        peers.set_transport(&node.transport);
+        peers.members_changed(&two_node_view());
+        Self {
+            broker,
+            control_plane,
+            ca,
+            node,
+        }
+    }
+
+    fn start_peer(&self, id: u64, incarnation: u64) -> network::Node {
+        let peer = NodeBuilder {
+            roles: Roles::Replicant,
+            incarnation,
+            ..NodeBuilder::new(id, &self.ca)
+        };
+        let peer = peer.start();
+        peer.add_peer(&self.node);
+        peer
+    }
+
+    async fn subscriber(&self, id: &'static str) -> Client {
+        let address = self.broker.addresses()[0];
+        let subscribing = tokio::task::spawn_blocking(move || {
+            let mut client = Client::open(address, Version::V5);
+            client.connect(&Connect::new(Version::V5, id));
+            client.subscribe_to("t", QoS::AtMostOnce);
+            client
+        });
+        subscribing.await.unwrap()
+    }
+}
+
+async fn open_forward_stream(peer: &network::Node) -> OneWaySender {
+    let stream = peer
+        .transport
+        .open_one_way(NodeId::new(1), Service::Messages, TEST_TIMEOUT);
+    stream.await.unwrap()
+}
+
+/// A forwarded retained message can arrive before the commit that stores it. A client that
+/// subscribes in between must still receive it.
+#[tokio::test(flavor = "multi_thread")]
+async fn subscriber_between_forward_and_commit_gets_retained_message() {
+    let cluster = TestCluster::start();
+    let mut early_subscriber = cluster.subscriber("before").await;
+    let mut stream = open_forward_stream(&cluster.start_peer(2, 2)).await;
+    let mut retained = batch_frame(1, "t", b"new");
+    // Set the RETAIN bit in the message's flags byte.
+    retained[10] = 0b100;
+    stream
+        .send(&[opening_frame().into(), retained.into()])
+        .await
+        .unwrap();
+    let early_subscriber = tokio::task::spawn_blocking(move || {
+        early_subscriber.expect_message("t", b"new");
+        early_subscriber
+    });
+    let _early_subscriber = early_subscriber.await.unwrap();
+    let mut late_subscriber = cluster.subscriber("after").await;
+    let command = Command::Retain {
+        topic: TopicName::new("t").unwrap(),
+        message: Message {
+            qos: QoS::AtMostOnce,
+            payload: b"new".to_vec(),
+            properties: Vec::new(),
+            expires: None,
+        },
+        quota: RetainedQuota {
+            messages: 1,
+            bytes: 1_000,
+        },
+    };
+    cluster
+        .control_plane
+        .propose(vec![command], Box::new(|_| {}));
+    let late_subscriber = tokio::task::spawn_blocking(move || {
+        late_subscriber.expect_message("t", b"new");
+        late_subscriber.expect_nothing_pending();
+    });
+    late_subscriber.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_peer_frames_are_rejected_without_affecting_others() {
+    let cluster = TestCluster::start();
+    let member = cluster.start_peer(2, 2);
+    let mut subscriber = cluster.subscriber("s").await;
+    let broker = &cluster.broker;
+    let invalid_frames: [Vec<u8>; 7] = [
+        vec![9, 9, 9],
+        vec![1, 0, 1],
+        [batch_frame(1, "t", b"1"), vec![0xff; 9]].concat(),
+        // Leaves a gap in the sequence numbers.
+        batch_frame(40, "t", b"early"),
+        batch_frame(2, "", b"empty topic"),
+        batch_frame(3, "t/#", b"wildcard in topic"),
+        batch_frame(4, &"t/".repeat(300), b"too many levels"),
+    ];
+    let rejected_frames = || broker.metrics().rejected_frames.load(Ordering::Relaxed);
+    for (index, bytes) in invalid_frames.into_iter().enumerate() {
+        let mut stream = open_forward_stream(&member).await;
+        let frames = [opening_frame().into(), bytes.into()];
+        stream.send(&frames).await.unwrap();
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        while rejected_frames() <= index as u64 {
+            assert!(Instant::now() < deadline, "frame {index} was not rejected");
+            tokio::time::sleep(SECOND / 100).await;
+        }
+    }
+    // A stream from a node that is not a member is closed.
+    let mut stream = open_forward_stream(&cluster.start_peer(3, 1)).await;
+    let frames = [
+        opening_frame().into(),
+        batch_frame(1, "t", b"not a member").into(),
+    ];
+    // The send fails if the stream has already been closed.
+    let _ = stream.send(&frames).await;
+    let closed = tokio::time::timeout(TEST_TIMEOUT, stream.closed());
+    closed.await.unwrap();
+    // An older incarnation of a member cannot even open a stream.
+    let old_incarnation = cluster.start_peer(2, 1).transport;
+    let stream = old_incarnation.open_one_way(NodeId::new(1), Service::Messages, TEST_TIMEOUT);
+    assert!(stream.await.is_err());
+    let mut stream = open_forward_stream(&member).await;
+    // A forwarded message has already been acknowledged to its publisher, so it is delivered even
+    // if it exceeds this node's packet size limit.
+    let large = vec![0; Limits::default().max_packet_bytes as usize];
+    let frames = [
+        opening_frame().into(),
+        batch_frame(5, "t", &large).into(),
+        batch_frame(6, "t", b"6").into(),
+    ];
+    stream.send(&frames).await.unwrap();
+    tokio::task::spawn_blocking(move || {
+        // The valid message that preceded the garbage in the third frame was delivered.
+        subscriber.expect_message("t", b"1");
+        subscriber.expect_message("t", &large);
+        subscriber.expect_message("t", b"6");
+        drop(subscriber);
+        cluster.broker.drain().unwrap();
+    })
+    .await
+    .unwrap();
+}

@@ -1,0 +1,276 @@
+//! Tests of persistent sessions: what the broker commits to the cluster state and the message log,
+//! and what clients see when they resume.
+
+use quorate_model::ids::NodeId;
+use quorate_model::message_log::FullDisk;
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Acknowledgement, Connect, Packet};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use crate::support::{Client, TestBroker, message};
+
+fn persistent_connect(client_id: &str) -> Connect<'_> {
+    let mut connect = Connect::new(Version::V5, client_id);
+    connect.clean_start = false;
+    connect.session_expiry_s = Some(60);
+    connect
+}
+
+/// The aborted reconnect claims the client ID again, which invalidates the checkpoint made under
+/// the old claim. The broker must repeat the checkpoint.
+#[test]
+fn progress_is_checkpointed_after_aborted_reconnect() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    let mut publisher = broker.client(Version::V5, "publisher");
+    publisher.publish(&message("t", QoS::AtLeastOnce, b"one"));
+    subscriber.expect_and_ack("t", b"one");
+    broker.control_plane.pause_commits();
+    let mut reconnecting = broker.open_socket(Version::V5);
+    reconnecting.send(&Packet::Connect(persistent_connect("subscriber")));
+    broker.control_plane.wait_for_pending_proposals(1);
+    drop(reconnecting);
+    broker.control_plane.resume_commits();
+    assert_eq!(
+        broker
+            .control_plane
+            .wait_for_offline_session("subscriber")
+            .lag,
+        0
+    );
+    drop(subscriber);
+}
+
+/// Otherwise the subscription would reappear on another node, although the client got an UNSUBACK.
+#[test]
+fn unsuback_waits_until_the_removal_is_committed() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    broker.control_plane.pause_commits();
+    subscriber.send_unsubscribe(&["t", "u"]);
+    for _ in 0..2 {
+        broker.control_plane.wait_for_pending_proposals(1);
+        subscriber.expect_nothing_pending();
+        broker.control_plane.fail_next();
+    }
+    broker.control_plane.resume_commits();
+    let codes = [ReasonCode::Success, ReasonCode::NoSubscriptionExisted];
+    assert_eq!(subscriber.expect_unsuback(), codes);
+    subscriber.disconnect();
+    assert_eq!(
+        broker
+            .control_plane
+            .wait_for_offline_session("subscriber")
+            .subscriptions,
+        0
+    );
+}
+
+/// Many client libraries reconnect with Clean Start unset and no Session Expiry Interval.
+#[test]
+fn session_without_expiry_interval_is_not_persisted() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let mut connect = persistent_connect("subscriber");
+    connect.session_expiry_s = None;
+    let mut subscriber = broker.connect(&connect);
+    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    let mut publisher = broker.client(Version::V5, "publisher");
+    publisher.publish(&message("t", QoS::AtLeastOnce, b"one"));
+    subscriber.expect_and_ack("t", b"one");
+    assert_eq!(broker.control_plane.session_and_message_counts(), (0, 0));
+    subscriber.disconnect();
+    // Such a CONNECT does resume an existing persistent session, which then ends on disconnect.
+    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    subscriber.disconnect();
+    publisher.publish(&message("t", QoS::AtLeastOnce, b"two"));
+    let mut subscriber = broker.connect(&connect);
+    subscriber.expect_and_ack("t", b"two");
+    subscriber.disconnect();
+    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    publisher.publish(&message("t", QoS::AtLeastOnce, b"three"));
+    subscriber.expect_nothing_pending();
+    assert_eq!(broker.control_plane.session_and_message_counts(), (1, 1));
+}
+
+fn join_group(broker: &TestBroker, id: &str) -> Client {
+    let mut member = broker.connect(&persistent_connect(id));
+    member.subscribe_to("$share/g/t", QoS::AtLeastOnce);
+    member
+}
+
+#[test]
+fn unacked_shared_messages_go_to_another_member() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let mut first = join_group(&broker, "first");
+    let mut publisher = broker.client(Version::V5, "publisher");
+    for payload in [b"one", b"two"] {
+        publisher.publish(&message("t", QoS::AtLeastOnce, payload));
+    }
+    first.expect_and_ack("t", b"one");
+    first.expect_message("t", b"two");
+    let mut second = join_group(&broker, "second");
+    first.close_without_disconnect();
+    second.expect_and_ack("t", b"two");
+    second.close_without_disconnect();
+    // With all members offline, the message goes to the first one that reconnects.
+    publisher.publish(&message("t", QoS::AtLeastOnce, b"three"));
+    let mut first = broker.connect(&persistent_connect("first"));
+    first.expect_and_ack("t", b"three");
+    first.expect_nothing_pending();
+}
+
+fn publish_for_reason_code(publisher: &mut Client, topic: &str, qos: QoS) -> ReasonCode {
+    publisher.send(&Packet::Publish(message(topic, qos, b"x")));
+    match publisher.receive().packet() {
+        Packet::PubAck(ack) | Packet::PubRec(ack) => ack.reason,
+        other => panic!("expected an acknowledgement, got {other:?}"),
+    }
+}
+
+/// Without a cluster view, the broker cannot tell whether a session on any node needs the message.
+#[test]
+fn publish_is_not_acked_without_a_cluster_view() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    subscriber.disconnect();
+    let mut publisher = broker.client(Version::V5, "publisher");
+    for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        publisher.publish(&message("t", qos, b"x"));
+        broker.control_plane.set_view_hidden(true);
+        publisher.send(&Packet::Publish(message("t", qos, b"x")));
+        // The broker disconnects instead of refusing, because a refused message may be republished
+        // as a new one.
+        publisher.expect_disconnect(ReasonCode::ServerBusy);
+        broker.control_plane.set_view_hidden(false);
+        publisher = broker.client(Version::V5, "publisher");
+    }
+}
+
+#[test]
+fn publishers_are_refused_while_a_disk_is_nearly_full() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    subscriber.subscribe_to("logged", QoS::AtLeastOnce);
+    let mut publisher = broker.client(Version::V5, "publisher");
+    let mut publish = |topic, qos| publish_for_reason_code(&mut publisher, topic, qos);
+    let disk = FullDisk::for_node(NodeId::new(1));
+    broker.control_plane.commit(disk.raise_command());
+    for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        assert_eq!(publish("logged", qos), ReasonCode::QuotaExceeded);
+    }
+    // Messages that need not be logged are still accepted.
+    assert!(!publish("other", QoS::AtLeastOnce).is_error());
+    // A retransmission may already be in the log. Refusing it could make the client republish it as
+    // a new message, so the broker disconnects instead.
+    let mut retransmitter = broker.connect(&persistent_connect("retransmitter"));
+    let mut resent = message("logged", QoS::ExactlyOnce, b"again");
+    resent.duplicate = true;
+    retransmitter.send(&Packet::Publish(resent));
+    retransmitter.expect_disconnect(ReasonCode::ServerBusy);
+    broker.control_plane.commit(disk.clear_command());
+    assert_eq!(publish("logged", QoS::AtLeastOnce), ReasonCode::Success);
+    subscriber.expect_and_ack("logged", b"x");
+    subscriber.expect_nothing_pending();
+}
+
+/// After a downgrade to QoS 0, the session still reads from the log, where earlier messages may be
+/// waiting.
+#[test]
+fn downgrading_a_subscription_loses_no_messages() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    subscriber.subscribe_to("t", QoS::AtMostOnce);
+    let mut publisher = broker.client(Version::V5, "publisher");
+    publisher.publish(&message("t", QoS::AtLeastOnce, b"one"));
+    let received = subscriber.expect_message("t", b"one");
+    assert_eq!(received.as_publish().qos, QoS::AtMostOnce);
+    subscriber.disconnect();
+    publisher.publish(&message("t", QoS::AtLeastOnce, b"two"));
+    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    subscriber.expect_message("t", b"two");
+    subscriber.expect_nothing_pending();
+}
+
+/// The client's previous node may have logged the first transmission, even though no session
+/// subscribes any more. Unless the packet ID is released, the log would discard the next message
+/// with that ID as a duplicate.
+#[test]
+fn retransmitted_qos_2_publish_releases_its_packet_id() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let mut publisher = broker.connect(&persistent_connect("publisher"));
+    for (duplicate, expected_releases) in [(false, 0), (true, 1)] {
+        let mut publish = message("t", QoS::ExactlyOnce, b"x");
+        publish.duplicate = duplicate;
+        publisher.publish(&publish);
+        assert_eq!(broker.control_plane.released_id_count(), expected_releases);
+    }
+}
+
+/// The client's previous node may have released the packet ID and failed before sending PUBCOMP. An
+/// error code would make the client treat the message as refused.
+#[test]
+fn pubrel_for_unknown_packet_id_succeeds() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let mut publisher = broker.connect(&persistent_connect("publisher"));
+    let id = PacketId::new(9).unwrap();
+    publisher.send(&Packet::PubRel(Acknowledgement::new(
+        id,
+        ReasonCode::Success,
+    )));
+    let received = publisher.receive();
+    let Packet::PubComp(pubcomp) = received.packet() else {
+        panic!("expected a PUBCOMP, got {received:?}");
+    };
+    assert_eq!(
+        (pubcomp.packet_id, pubcomp.reason),
+        (id, ReasonCode::Success)
+    );
+    // The ID is also released in the log, so that its next use counts as a new message.
+    assert_eq!(broker.control_plane.released_id_count(), 1);
+}
+
+#[test]
+fn qos_0_messages_are_logged_only_if_configured() {
+    for logs_qos_0 in [false, true] {
+        let broker = TestBroker::with_config(|config| config.keep_qos_0 = logs_qos_0);
+        broker.control_plane.enable_message_log();
+        let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+        subscriber.subscribe_to("t", QoS::AtLeastOnce);
+        let mut publisher = broker.client(Version::V5, "publisher");
+        publisher.publish_and_ping(&message("t", QoS::AtMostOnce, b"one"));
+        let received = subscriber.expect_message("t", b"one");
+        assert_eq!(received.as_publish().qos, QoS::AtMostOnce);
+        subscriber.disconnect();
+        publisher.publish_and_ping(&message("t", QoS::AtMostOnce, b"two"));
+        publisher.publish(&message("t", QoS::AtLeastOnce, b"three"));
+        let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+        if logs_qos_0 {
+            subscriber.expect_message("t", b"two");
+        }
+        subscriber.expect_and_ack("t", b"three");
+        subscriber.disconnect();
+        assert_eq!(
+            broker
+                .control_plane
+                .wait_for_offline_session("subscriber")
+                .lag,
+            0
+        );
+    }
+}

@@ -1,0 +1,249 @@
+//! Tests of closing QUIC connections and streams.
+//!
+//! Closing the control stream (the one that carried CONNECT) ends the MQTT connection. Closing a
+//! data stream normally does not.
+
+use std::io::Read;
+
+use quinn::{TransportConfig, VarInt};
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, LastWill, Packet};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use super::QuicFixture;
+use crate::support::{Client, QuicClient, QuicStream, SHORT_TIMEOUT, message, wait_until};
+
+pub(crate) fn will() -> LastWill<'static> {
+    LastWill {
+        topic: "will",
+        payload: b"gone",
+        qos: QoS::AtMostOnce,
+        retain: false,
+        delay_s: 0,
+        properties: Default::default(),
+    }
+}
+
+/// Connects a client with a will. Returns the connection, the raw control stream and the MQTT
+/// client on that stream.
+fn connect_with_will(
+    fixture: &QuicFixture,
+    transport: TransportConfig,
+) -> (QuicClient, QuicStream, Client) {
+    let connection = fixture.try_open(&["mqtt"], transport).unwrap();
+    let stream = connection.open_stream();
+    let mut control = Client::from_stream(Box::new(stream.clone()), Version::V5);
+    let mut connect = Connect::new(Version::V5, "with-will");
+    connect.will = Some(will());
+    control.connect(&connect);
+    (connection, stream, control)
+}
+
+fn connect_watcher(fixture: &QuicFixture) -> Client {
+    let mut watcher = fixture.tcp_client("watcher");
+    watcher.subscribe_to("#", QoS::AtMostOnce);
+    watcher
+}
+
+fn wait_for_quic_client_removal(fixture: &QuicFixture) {
+    // The watcher's TCP connection remains.
+    wait_until(|| fixture.connection_count() <= 1);
+}
+
+#[test]
+fn lost_connection_publishes_will() {
+    let fixture = QuicFixture::start();
+    let mut watcher = connect_watcher(&fixture);
+    let (connection, _stream, _control) = connect_with_will(&fixture, TransportConfig::default());
+    drop(connection);
+    watcher.expect_message("will", b"gone");
+    wait_for_quic_client_removal(&fixture);
+    // A client that just stops sending is detected by the QUIC idle timeout.
+    let mut short_idle_timeout = TransportConfig::default();
+    short_idle_timeout.max_idle_timeout(Some(SHORT_TIMEOUT.try_into().unwrap()));
+    let (connection, stream, control) = connect_with_will(&fixture, short_idle_timeout);
+    connection.abandon();
+    watcher.expect_message("will", b"gone");
+    wait_for_quic_client_removal(&fixture);
+    drop((stream, control));
+}
+
+#[test]
+fn closing_control_stream_closes_connection() {
+    let fixture = QuicFixture::start();
+    let mut watcher = connect_watcher(&fixture);
+    let close_methods: [fn(&QuicStream); 3] =
+        [QuicStream::finish, QuicStream::reset, QuicStream::stop];
+    for close in close_methods {
+        let (connection, stream, mut control) =
+            connect_with_will(&fixture, TransportConfig::default());
+        let mut data = connection.client_on_new_stream(Version::V5);
+        data.publish(&message("a", QoS::AtLeastOnce, b"x"));
+        watcher.expect_message("a", b"x");
+        control.subscribe_to("b", QoS::AtMostOnce);
+        close(&stream);
+        // The broker notices STOP_SENDING when it has something to write to the stream.
+        watcher.send(&Packet::Publish(message("b", QoS::AtMostOnce, b"y")));
+        let mut topics = [watcher.receive(), watcher.receive()].map(|received| {
+            let publish = received.as_publish();
+            publish.topic.to_owned()
+        });
+        topics.sort();
+        assert_eq!(topics, ["b", "will"]);
+        connection.wait_closed();
+        wait_for_quic_client_removal(&fixture);
+    }
+}
+
+#[test]
+fn disconnect_discards_will() {
+    let fixture = QuicFixture::start();
+    let mut watcher = connect_watcher(&fixture);
+    let (connection, _stream, control) = connect_with_will(&fixture, TransportConfig::default());
+    control.disconnect();
+    connection.wait_closed();
+    watcher.expect_nothing_pending();
+    // A PUBLISH and a DISCONNECT sent just before the end of the stream are both processed.
+    let (connection, stream, mut control) = connect_with_will(&fixture, TransportConfig::default());
+    control.send(&Packet::Publish(message("a", QoS::AtMostOnce, b"last")));
+    control.send_bytes(&[0xe0, 0]);
+    stream.finish();
+    connection.wait_closed();
+    watcher.expect_message("a", b"last");
+    watcher.expect_nothing_pending();
+}
+
+#[test]
+fn drain_closes_all_connections_gracefully() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "staying");
+    let mut data = connection.client_on_new_stream(Version::V5);
+    data.subscribe_to("a", QoS::AtMostOnce);
+    let without_streams = fixture.open();
+    let mut publisher = fixture.tcp_client("publisher");
+    publisher.publish(&message("a", QoS::AtMostOnce, &[1; 100_000]));
+    publisher.expect_nothing_pending();
+    let drain_thread = std::thread::spawn(move || drop(fixture));
+    data.expect_message("a", &[1; 100_000]);
+    // The control stream ends with a DISCONNECT.
+    control.expect_disconnect(ReasonCode::ServerShuttingDown);
+    assert_eq!(control.stream.read(&mut [0; 10]).unwrap_or(0), 0);
+    data.expect_closed();
+    connection.wait_closed();
+    without_streams.wait_closed();
+    drop((connection, publisher));
+    drain_thread.join().unwrap();
+}
+
+#[test]
+fn takeover_sends_disconnect() {
+    let fixture = QuicFixture::start();
+    let (first, mut control) = fixture.client(Version::V5, "same");
+    let (_second, mut other) = fixture.client(Version::V5, "same");
+    control.expect_disconnect(ReasonCode::SessionTakenOver);
+    first.wait_closed();
+    other.expect_nothing_pending();
+}
+
+#[test]
+fn takeover_closes_connection_that_does_not_read() {
+    let fixture = QuicFixture::start();
+    let mut small_window = TransportConfig::default();
+    small_window.stream_receive_window(VarInt::from_u32(2000));
+    let connection = fixture.try_open(&["mqtt"], small_window).unwrap();
+    let connect = Connect::new(Version::V5, "same");
+    let mut stalled = connection.connect(&connect);
+    stalled.subscribe_to("a", QoS::AtMostOnce);
+    let mut publisher = fixture.tcp_client("publisher");
+    for _ in 0..20 {
+        publisher.publish(&message("a", QoS::AtLeastOnce, &[1; 50_000]));
+    }
+    // The old connection never reads its DISCONNECT, so the broker closes it after a timeout.
+    let (_other, mut control) = fixture.client(Version::V5, "same");
+    connection.wait_closed();
+    control.expect_nothing_pending();
+}
+
+#[test]
+fn subscription_moves_to_control_stream_when_its_stream_closes() {
+    let fixture = QuicFixture::start();
+    let mut publisher = fixture.tcp_client("publisher");
+    let close_methods: [fn(&QuicStream); 3] =
+        [QuicStream::finish, QuicStream::reset, QuicStream::stop];
+    for close in close_methods {
+        let (connection, mut control) = fixture.client(Version::V5, "subscriber");
+        let stream = connection.open_stream();
+        let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
+        data.subscribe_to("a", QoS::AtLeastOnce);
+        publisher.publish(&message("a", QoS::AtLeastOnce, b"on data"));
+        data.expect_and_ack("a", b"on data");
+        // This round trip shows that the broker has processed the preceding PUBACK.
+        data.publish(&message("b", QoS::AtLeastOnce, b"x"));
+        close(&stream);
+        // The broker notices the close asynchronously, and messages sent before then are lost with
+        // the stream. Publish until one arrives on the control stream.
+        let mut other = connection.client_on_new_stream(Version::V5);
+        loop {
+            publisher.publish(&message("a", QoS::AtMostOnce, b"probe"));
+            other.publish(&message("b", QoS::AtLeastOnce, b"x"));
+            control.send(&Packet::PingReq);
+            let received = control.receive();
+            if let Packet::Publish(publish) = received.packet() {
+                assert_eq!(publish.payload, b"probe");
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn puback_is_sent_on_a_stream_the_client_has_finished() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "brief");
+    for _ in 0..100 {
+        let stream = connection.open_stream();
+        let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
+        data.send(&Packet::Publish(message("a", QoS::AtLeastOnce, b"x")));
+        stream.finish();
+        assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+        data.expect_closed();
+    }
+    control.expect_nothing_pending();
+}
+
+#[test]
+fn partial_packet_is_discarded_with_its_stream() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "brief");
+    for close in [QuicStream::finish, QuicStream::reset] {
+        let stream = connection.open_stream();
+        let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
+        data.publish(&message("a", QoS::AtLeastOnce, b"x"));
+        data.send_bytes(&[0x30, 9, 0, 1, b'a']);
+        close(&stream);
+        data.expect_closed();
+        control.expect_nothing_pending();
+    }
+}
+
+#[test]
+fn stopping_stream_with_unacked_message_forces_reconnect() {
+    let fixture = QuicFixture::start();
+    let connection = fixture.open();
+    let mut connect = Connect::new(Version::V5, "stopping");
+    connect.clean_start = false;
+    connect.session_expiry_s = Some(100);
+    let mut control = connection.connect(&connect);
+    let stream = connection.open_stream();
+    let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
+    data.subscribe_to("a", QoS::AtLeastOnce);
+    let mut publisher = fixture.tcp_client("publisher");
+    publisher.publish(&message("a", QoS::AtLeastOnce, b"once"));
+    data.expect_message("a", b"once");
+    stream.stop();
+    control.expect_disconnect(ReasonCode::ProtocolError);
+    let reconnected = fixture.open();
+    let mut control = reconnected.connect(&connect);
+    control.expect_and_ack("a", b"once");
+}

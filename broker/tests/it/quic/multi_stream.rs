@@ -1,0 +1,296 @@
+//! Tests of QUIC clients that use data streams in addition to the control stream (the one that
+//! carried CONNECT). Responses and deliveries use the stream of the packet that caused them.
+
+use std::io::Write;
+use std::time::Duration;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::encode;
+use quorate_mqtt::packet::{Acknowledgement, Connect, Packet};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use super::QuicFixture;
+use crate::support::{Client, VERSIONS, message, to_packet_id};
+
+fn encode_all(packets: &[Packet<'_>]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for packet in packets {
+        encode(Version::V5, packet, &mut bytes);
+    }
+    bytes
+}
+
+#[test]
+fn acks_use_the_stream_of_the_publish() {
+    let fixture = QuicFixture::start();
+    for version in VERSIONS {
+        let (connection, mut control) = fixture.client(version, "publisher");
+        let mut first = connection.client_on_new_stream(version);
+        let mut second = connection.client_on_new_stream(version);
+        let mut watcher = fixture.tcp_client("watcher");
+        watcher.subscribe_to("#", QoS::AtMostOnce);
+        let mut first_publish = message("a", QoS::AtLeastOnce, b"first");
+        first_publish.packet_id = Some(to_packet_id(10));
+        let mut second_publish = message("a", QoS::ExactlyOnce, b"second");
+        second_publish.packet_id = Some(to_packet_id(20));
+        for _ in 0..50 {
+            first.publish(&first_publish);
+            watcher.expect_message("a", b"first");
+            second.publish(&second_publish);
+            watcher.expect_message("a", b"second");
+            control.publish(&message("a", QoS::AtLeastOnce, b"control"));
+            watcher.expect_message("a", b"control");
+        }
+        // Pipelined publishes are acknowledged in order on each stream.
+        for number in 1..=20 {
+            first_publish.packet_id = Some(to_packet_id(number));
+            second_publish.packet_id = Some(to_packet_id(number + 100));
+            second_publish.qos = QoS::AtLeastOnce;
+            first.send(&Packet::Publish(first_publish.clone()));
+            second.send(&Packet::Publish(second_publish.clone()));
+        }
+        for number in 1..=20 {
+            for (stream, number) in [(&mut first, number), (&mut second, number + 100)] {
+                match stream.receive().packet() {
+                    Packet::PubAck(ack) => assert_eq!(ack.packet_id, to_packet_id(number)),
+                    other => panic!("expected a PUBACK, got {other:?}"),
+                }
+            }
+        }
+        control.expect_nothing_pending();
+    }
+}
+
+#[test]
+fn messages_use_the_stream_of_the_subscription() {
+    let fixture = QuicFixture::start();
+    for version in VERSIONS {
+        let (connection, mut control) = fixture.client(version, "subscriber");
+        let mut first = connection.client_on_new_stream(version);
+        let mut second = connection.client_on_new_stream(version);
+        let mut publisher = fixture.tcp_client("publisher");
+        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+            first.subscribe_to("first/#", qos);
+            second.subscribe_to("second/+", qos);
+            control.subscribe_to("control", qos);
+            let large = vec![7; 300_000];
+            for payload in [&b"small"[..], &large] {
+                for _ in 0..5 {
+                    publisher.publish(&message("second/x", qos, payload));
+                    publisher.publish(&message("first/x/y", qos, payload));
+                    publisher.publish(&message("control", qos, payload));
+                    first.expect_and_ack("first/x/y", payload);
+                    second.expect_and_ack("second/x", payload);
+                    control.expect_and_ack("control", payload);
+                }
+            }
+        }
+        control.expect_nothing_pending();
+        // Subscribing on another stream moves the subscription; unsubscribing on any stream removes
+        // it.
+        second.subscribe_to("first/#", QoS::AtMostOnce);
+        publisher.publish(&message("first/x", QoS::AtMostOnce, b"moved"));
+        second.expect_and_ack("first/x", b"moved");
+        first.unsubscribe(&["first/#"]);
+        publisher.publish(&message("first/x", QoS::AtMostOnce, b"nowhere"));
+        publisher.publish(&message("second/x", QoS::AtMostOnce, b"last"));
+        second.expect_and_ack("second/x", b"last");
+        control.expect_nothing_pending();
+    }
+}
+
+#[test]
+fn retained_messages_use_the_stream_of_the_subscription() {
+    let fixture = QuicFixture::start();
+    let mut publisher = fixture.tcp_client("publisher");
+    let mut retained = message("retained", QoS::AtLeastOnce, b"value");
+    retained.retain = true;
+    publisher.publish(&retained);
+    let (connection, mut control) = fixture.client(Version::V5, "subscriber");
+    let mut data = connection.client_on_new_stream(Version::V5);
+    data.subscribe_to("retained", QoS::AtLeastOnce);
+    data.expect_and_ack("retained", b"value");
+    control.expect_nothing_pending();
+}
+
+#[test]
+fn data_stream_waits_for_connect() {
+    let fixture = QuicFixture::start();
+    let connection = fixture.open();
+    let mut control = connection.client_on_new_stream(Version::V5);
+    let mut data = connection.client_on_new_stream(Version::V5);
+    // Data on a data stream may arrive before the CONNECT on the control stream.
+    data.send(&Packet::Publish(message("a", QoS::AtLeastOnce, b"early")));
+    let connect = encode_all(&[Packet::Connect(Connect::new(Version::V5, "early"))]);
+    control.send_bytes(&connect[..7]);
+    control.send_bytes(&connect[7..]);
+    assert!(matches!(control.receive().packet(), Packet::ConnAck(_)));
+    assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+    control.expect_nothing_pending();
+}
+
+#[test]
+fn packets_may_be_split_anywhere_on_any_stream() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "splitter");
+    let mut watcher = fixture.tcp_client("watcher");
+    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let publish = encode_all(&[Packet::Publish(message("a", QoS::AtLeastOnce, b"payload"))]);
+    // The control stream is in the middle of a packet whenever a data stream opens.
+    for split_at in 1..publish.len() {
+        control.send_bytes(&publish[..split_at]);
+        let mut data = connection.client_on_new_stream(Version::V5);
+        let mut other = message("b", QoS::AtLeastOnce, b"other");
+        other.packet_id = Some(to_packet_id(9));
+        let other_bytes = encode_all(&[Packet::Publish(other)]);
+        data.send_bytes(&other_bytes[..split_at.min(other_bytes.len() - 1)]);
+        control.send_bytes(&publish[split_at..]);
+        assert!(matches!(control.receive().packet(), Packet::PubAck(_)));
+        watcher.expect_message("a", b"payload");
+        data.send_bytes(&other_bytes[split_at.min(other_bytes.len() - 1)..]);
+        assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+        watcher.expect_message("b", b"other");
+    }
+    // Send one packet byte by byte, then 100 packets in one write.
+    let mut stream = connection.open_stream();
+    let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
+    for byte in &publish {
+        stream.write_all(&[*byte]).unwrap();
+        std::thread::yield_now();
+    }
+    assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+    watcher.expect_message("a", b"payload");
+    let mut burst = Vec::new();
+    for number in 1..=100 {
+        let mut publish = message("a", QoS::AtLeastOnce, b"payload");
+        publish.packet_id = Some(to_packet_id(number));
+        burst.extend(encode_all(&[Packet::Publish(publish)]));
+    }
+    data.send_bytes(&burst);
+    for number in 1..=100 {
+        let ack = Acknowledgement::new(to_packet_id(number), ReasonCode::Success);
+        match data.receive().packet() {
+            Packet::PubAck(puback) => assert_eq!(puback.packet_id, ack.packet_id),
+            other => panic!("expected a PUBACK, got {other:?}"),
+        }
+        watcher.expect_message("a", b"payload");
+    }
+    control.expect_nothing_pending();
+}
+
+#[test]
+fn first_data_stream_does_not_corrupt_partial_control_packet() {
+    let fixture = QuicFixture::start();
+    let publish = encode_all(&[Packet::Publish(message("a", QoS::AtLeastOnce, b"x"))]);
+    let mut other = message("b", QoS::AtLeastOnce, b"y");
+    other.packet_id = Some(to_packet_id(9));
+    for _ in 0..5 {
+        let (connection, mut control) = fixture.client(Version::V5, "halfway");
+        control.send_bytes(&publish[..5]);
+        let mut data = connection.client_on_new_stream(Version::V5);
+        data.send(&Packet::Publish(other.clone()));
+        // Usually long enough for the data stream's packet to arrive between the two halves.
+        std::thread::sleep(Duration::from_millis(30));
+        control.send_bytes(&publish[5..]);
+        assert!(matches!(control.receive().packet(), Packet::PubAck(_)));
+        assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+    }
+}
+
+#[test]
+fn partial_packet_does_not_block_other_streams() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "stalling");
+    let mut stalled = connection.client_on_new_stream(Version::V5);
+    let mut busy = connection.client_on_new_stream(Version::V5);
+    busy.publish(&message("a", QoS::AtLeastOnce, b"x"));
+    let publish = encode_all(&[Packet::Publish(message(
+        "a",
+        QoS::AtLeastOnce,
+        &[1; 10_000],
+    ))]);
+    stalled.send_bytes(&publish[..9_000]);
+    control.send_bytes(&[0x30, 20, 0, 1]);
+    for number in 10..30 {
+        let mut other = message("a", QoS::ExactlyOnce, &[2; 12_000]);
+        other.packet_id = Some(to_packet_id(number));
+        busy.publish(&other);
+    }
+    stalled.send_bytes(&publish[9_000..]);
+    assert!(matches!(stalled.receive().packet(), Packet::PubAck(_)));
+}
+
+#[test]
+fn concurrent_large_packets_are_all_delivered() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "heavy");
+    let mut streams: Vec<_> = (0..4)
+        .map(|_| connection.client_on_new_stream(Version::V5))
+        .collect();
+    let mut watcher = fixture.tcp_client("watcher");
+    watcher.subscribe_to("#", QoS::AtMostOnce);
+    // The flow-control windows hold more than half of each packet, and no stream waits for another
+    // to finish.
+    for (number, stream) in (1..).zip(&mut streams) {
+        let mut publish = message("large", QoS::AtLeastOnce, &[3; 100_000]);
+        publish.packet_id = Some(to_packet_id(number));
+        stream.send(&Packet::Publish(publish));
+    }
+    for stream in &mut streams {
+        assert!(matches!(stream.receive().packet(), Packet::PubAck(_)));
+        watcher.expect_message("large", &[3; 100_000]);
+    }
+    control.expect_nothing_pending();
+}
+
+#[test]
+fn unread_stream_with_small_backlog_does_not_block_others() {
+    let fixture = QuicFixture::start();
+    let mut transport = quinn::TransportConfig::default();
+    transport.stream_receive_window(quinn::VarInt::from_u32(2000));
+    let connection = fixture.try_open(&["mqtt"], transport).unwrap();
+    let mut control = connection.connect(&Connect::new(Version::V5, "subscriber"));
+    let mut stalled = connection.client_on_new_stream(Version::V5);
+    let mut active = connection.client_on_new_stream(Version::V5);
+    stalled.subscribe_to("stalled", QoS::AtMostOnce);
+    active.subscribe_to("active", QoS::AtMostOnce);
+    let mut publisher = fixture.tcp_client("publisher");
+    for _ in 0..10 {
+        publisher.publish(&message("stalled", QoS::AtMostOnce, &[1; 4000]));
+    }
+    for _ in 0..10 {
+        publisher.publish(&message("active", QoS::AtMostOnce, &[2; 4000]));
+        active.expect_and_ack("active", &[2; 4000]);
+    }
+    control.expect_nothing_pending();
+    for _ in 0..10 {
+        stalled.expect_and_ack("stalled", &[1; 4000]);
+    }
+}
+
+#[test]
+fn resumed_subscription_uses_control_stream_until_resubscribed() {
+    let fixture = QuicFixture::start();
+    let persistent_connect = {
+        let mut connect = Connect::new(Version::V5, "resuming");
+        connect.clean_start = false;
+        connect.session_expiry_s = Some(100);
+        connect
+    };
+    let first = fixture.open();
+    let control = first.connect(&persistent_connect);
+    let mut data = first.client_on_new_stream(Version::V5);
+    data.subscribe_to("a", QoS::AtLeastOnce);
+    drop((control, data, first));
+    let mut publisher = fixture.tcp_client("publisher");
+    publisher.publish(&message("a", QoS::AtLeastOnce, b"missed"));
+    let second = fixture.open();
+    let mut control = second.connect(&persistent_connect);
+    control.expect_and_ack("a", b"missed");
+    let mut data = second.client_on_new_stream(Version::V5);
+    data.subscribe_to("a", QoS::AtLeastOnce);
+    publisher.publish(&message("a", QoS::AtLeastOnce, b"seen"));
+    data.expect_and_ack("a", b"seen");
+    control.expect_nothing_pending();
+}

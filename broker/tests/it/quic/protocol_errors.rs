@@ -1,0 +1,127 @@
+//! Tests of packets that are invalid on a QUIC data stream, which is any stream other than the
+//! control stream that carried CONNECT.
+
+use std::num::NonZeroU16;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::encode;
+use quorate_mqtt::packet::{Connect, Disconnect, Packet, Publish};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use super::QuicFixture;
+use crate::support::message;
+
+/// Sends `bytes` on a data stream and expects the broker to disconnect with `reason` on the control
+/// stream.
+fn assert_rejected(fixture: &QuicFixture, bytes: &[u8], reason: ReasonCode) {
+    for version in [Version::V5, Version::V3_1_1] {
+        let (connection, mut control) = fixture.client(version, "misusing");
+        let mut data = connection.client_on_new_stream(version);
+        data.publish(&message("a", QoS::AtLeastOnce, b"fine"));
+        data.send_bytes(bytes);
+        control.expect_disconnect(reason);
+        connection.wait_closed();
+    }
+}
+
+fn encode_packet(mqtt_packet: &Packet<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode(Version::V5, mqtt_packet, &mut bytes);
+    bytes
+}
+
+#[test]
+fn control_packets_on_data_stream_are_protocol_errors() {
+    let fixture = QuicFixture::start();
+    let connect = encode_packet(&Packet::Connect(Connect::new(Version::V5, "again")));
+    let disconnect = encode_packet(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+    for bytes in [&connect[..], &disconnect, &[0xc0, 0], &[0xf0, 0], &[0, 0]] {
+        assert_rejected(&fixture, bytes, ReasonCode::ProtocolError);
+    }
+}
+
+#[test]
+fn disconnect_on_data_stream_publishes_will() {
+    let fixture = QuicFixture::start();
+    let mut watcher = fixture.tcp_client("watcher");
+    watcher.subscribe_to("will", QoS::AtMostOnce);
+    let connection = fixture.open();
+    let mut connect = Connect::new(Version::V5, "with-will");
+    connect.will = Some(super::closing::will());
+    let mut control = connection.connect(&connect);
+    let mut data = connection.client_on_new_stream(Version::V5);
+    data.send_bytes(&[0xe0, 0]);
+    watcher.expect_message("will", b"gone");
+    control.expect_disconnect(ReasonCode::ProtocolError);
+}
+
+#[test]
+fn malformed_or_oversized_packet_closes_connection() {
+    let fixture = QuicFixture::start();
+    let malformed = [0x30, 0xff, 0xff, 0xff, 0xff, 1];
+    assert_rejected(&fixture, &malformed, ReasonCode::MalformedPacket);
+    // The header announces 2 MiB. The broker does not wait for the body.
+    let too_large = [0x30, 0x80, 0x80, 0x80, 0x01];
+    assert_rejected(&fixture, &too_large, ReasonCode::PacketTooLarge);
+    // A complete PUBLISH with the invalid QoS 3.
+    assert_rejected(
+        &fixture,
+        &[0x36, 3, 0, 1, b'a'],
+        ReasonCode::MalformedPacket,
+    );
+}
+
+#[test]
+fn topic_aliases_are_allowed_only_on_control_stream() {
+    let fixture = QuicFixture::start();
+    let aliased = Publish {
+        topic_alias: NonZeroU16::new(1),
+        ..message("a", QoS::AtMostOnce, b"x")
+    };
+    let (connection, mut control) = fixture.client(Version::V5, "aliasing");
+    let mut watcher = fixture.tcp_client("watcher");
+    watcher.subscribe_to("a", QoS::AtMostOnce);
+    let mut data = connection.client_on_new_stream(Version::V5);
+    control.send(&Packet::Publish(aliased.clone()));
+    watcher.expect_message("a", b"x");
+    let alias_only = Publish {
+        topic: "",
+        ..aliased.clone()
+    };
+    control.send(&Packet::Publish(alias_only));
+    watcher.expect_message("a", b"x");
+    data.send(&Packet::Publish(aliased));
+    control.expect_disconnect(ReasonCode::ProtocolError);
+}
+
+#[test]
+fn broker_assigns_no_topic_aliases_over_quic() {
+    let fixture = QuicFixture::start();
+    let connection = fixture.open();
+    let mut connect = Connect::new(Version::V5, "subscriber");
+    connect.topic_alias_maximum = 10;
+    let mut control = connection.connect(&connect);
+    control.subscribe_to("a", QoS::AtMostOnce);
+    let mut publisher = fixture.tcp_client("publisher");
+    for _ in 0..3 {
+        publisher.publish(&message("a", QoS::AtMostOnce, b"x"));
+        let received = control.expect_message("a", b"x");
+        assert_eq!(received.as_publish().topic_alias, None);
+    }
+}
+
+#[test]
+fn packet_id_in_use_on_another_stream_is_a_protocol_error() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "reusing");
+    let mut first = connection.client_on_new_stream(Version::V5);
+    let mut second = connection.client_on_new_stream(Version::V5);
+    let publish = message("a", QoS::ExactlyOnce, b"x");
+    first.publish(&publish);
+    second.publish(&publish);
+    first.send(&Packet::Publish(publish.clone()));
+    assert!(matches!(first.receive().packet(), Packet::PubRec(_)));
+    second.send(&Packet::Publish(publish));
+    control.expect_disconnect(ReasonCode::ProtocolError);
+}

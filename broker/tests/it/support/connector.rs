@@ -1,0 +1,132 @@
+//! Opens client connections over each TCP-based listener transport: any combination of PROXY
+//! protocol, TLS and WebSocket.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_broker::{ListenerTransport, WebSocketConfig};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+
+use super::TestCa;
+use super::web_socket::WebSocket;
+
+/// How long a test waits for something that should happen. Only a failing test reaches it.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const WEBSOCKET_PATH: &str = "/mqtt";
+
+pub(crate) trait Stream: Read + Write + Send {}
+
+impl<S: Read + Write + Send> Stream for S {}
+
+/// The protocol layers that a client stacks on top of TCP, outermost first.
+#[derive(Clone, Default)]
+pub(crate) struct Connector {
+    pub(crate) proxy_header: Option<Vec<u8>>,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub(crate) has_websocket: bool,
+    /// Whether to write to the socket one byte at a time.
+    pub(crate) byte_by_byte: bool,
+}
+
+impl Connector {
+    /// Returns every combination of layers, each with the matching listener transport. The first
+    /// four use no PROXY header.
+    pub(crate) fn all(ca: &TestCa) -> Vec<(ListenerTransport, Self)> {
+        let mut combinations = Vec::new();
+        for proxy_header in [None, Some(proxy_v1_header()), Some(proxy_v2_header())] {
+            for (has_tls, has_websocket) in
+                [(false, false), (true, false), (false, true), (true, true)]
+            {
+                let transport = ListenerTransport::Stream {
+                    proxy_protocol: proxy_header.is_some(),
+                    tls: has_tls.then(|| ca.server_config()),
+                    websocket: has_websocket.then(websocket_config),
+                };
+                let connector = Self {
+                    proxy_header: proxy_header.clone(),
+                    tls: has_tls.then(|| ca.client_config()),
+                    has_websocket,
+                    byte_by_byte: false,
+                };
+                combinations.push((transport, connector));
+            }
+        }
+        combinations
+    }
+
+    pub(crate) fn open(&self, address: SocketAddr) -> Box<dyn Stream> {
+        let mut socket = Socket {
+            stream: connect(address),
+            byte_by_byte: self.byte_by_byte,
+        };
+        if let Some(proxy_header) = &self.proxy_header {
+            socket.write_all(proxy_header).unwrap();
+        }
+        match (&self.tls, self.has_websocket) {
+            (None, false) => Box::new(socket),
+            (Some(tls), false) => Box::new(wrap_tls(socket, tls)),
+            (None, true) => Box::new(WebSocket::open(socket, WEBSOCKET_PATH)),
+            (Some(tls), true) => Box::new(WebSocket::open(wrap_tls(socket, tls), WEBSOCKET_PATH)),
+        }
+    }
+}
+
+pub(crate) fn websocket_config() -> WebSocketConfig {
+    WebSocketConfig {
+        path: WEBSOCKET_PATH.to_owned(),
+        max_message_bytes: 1_100_000,
+    }
+}
+
+pub(crate) fn connect(address: SocketAddr) -> TcpStream {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_nodelay(true).unwrap();
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    stream
+}
+
+pub(crate) fn wrap_tls<S: Read + Write>(
+    stream: S,
+    config: &Arc<ClientConfig>,
+) -> StreamOwned<ClientConnection, S> {
+    let name = "127.0.0.1".try_into().unwrap();
+    let connection = ClientConnection::new(Arc::clone(config), name).unwrap();
+    StreamOwned::new(connection, stream)
+}
+
+pub(crate) fn proxy_v1_header() -> Vec<u8> {
+    b"PROXY TCP4 192.0.2.7 192.0.2.1 50123 1883\r\n".to_vec()
+}
+
+pub(crate) fn proxy_v2_header() -> Vec<u8> {
+    let mut header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c".to_vec();
+    header.extend([192, 0, 2, 7, 192, 0, 2, 1, 0xc3, 0xcb, 0x07, 0x5b]);
+    header
+}
+
+/// A TCP stream that can limit each write to one byte.
+struct Socket {
+    stream: TcpStream,
+    byte_by_byte: bool,
+}
+
+impl Read for Socket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stream.read(buffer)
+    }
+}
+
+impl Write for Socket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match bytes {
+            [first, ..] if self.byte_by_byte => self.stream.write(&[*first]),
+            bytes => self.stream.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

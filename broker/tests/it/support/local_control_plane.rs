@@ -1,0 +1,338 @@
+//! An in-memory, single-node `ControlPlane` that stands in for the Raft cluster in broker tests.
+//!
+//! Proposals commit immediately by default. Tests can pause commits and then commit, fail or reject
+//! proposals one by one to force a particular interleaving.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use quorate_broker::{
+    AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, Unavailable,
+    VisibilityWait,
+};
+use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::member::{Liveness, Member, Roles};
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::ids::{
+    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
+};
+use quorate_model::message_log::{GroupFetch, LogLayout, LogRead};
+use quorate_model::protocol::control::SessionReport;
+use quorate_model::protocol::wire;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::ClusterState;
+use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::state::reply::{Applied, Rejection, Reply};
+use quorate_model::state::view::ClusterView;
+
+use super::TEST_TIMEOUT;
+use super::local_log::LocalLog;
+
+type PendingProposal = (Vec<Command>, ProposalCallback);
+
+pub(crate) struct LocalControlPlane {
+    /// The cluster state and the sequence number of the last request applied to it.
+    state: Mutex<(ClusterState, u64)>,
+    /// Whether proposals fail with `Unavailable`.
+    is_unavailable: AtomicBool,
+    /// Whether `view` returns without calling its closure.
+    is_view_hidden: AtomicBool,
+    /// The queued proposals while commits are paused; `None` otherwise.
+    paused_queue: Mutex<Option<VecDeque<PendingProposal>>>,
+    proposal_count: AtomicUsize,
+    /// The broker's requests to wait until a revision is visible on all nodes.
+    visibility_waits: Mutex<Vec<(Revision, VisibilityWait)>>,
+    pub(crate) log: Arc<LocalLog>,
+}
+
+impl LocalControlPlane {
+    pub(crate) fn new() -> Self {
+        let control_plane = Self {
+            state: Mutex::new((ClusterState::new(7), 0)),
+            is_unavailable: AtomicBool::new(false),
+            is_view_hidden: AtomicBool::new(false),
+            paused_queue: Mutex::default(),
+            proposal_count: AtomicUsize::new(0),
+            visibility_waits: Mutex::default(),
+            log: Arc::default(),
+        };
+        let form = Command::Form {
+            id: ClusterId::new(1),
+            name: ClusterName::new("test").unwrap(),
+            founders: vec![founder()],
+        };
+        assert_eq!(control_plane.apply(vec![form]).replies, [Reply::Done]);
+        control_plane
+    }
+
+    /// Creates a one-shard message log, so that the cluster stores persistent sessions.
+    pub(crate) fn enable_message_log(&self) {
+        let layout = LogLayout {
+            shards: 1,
+            founder: NodeId::new(1),
+        };
+        self.apply(vec![layout.to_command()]);
+    }
+
+    /// Commits a command that does not come from the broker, even while commits are paused.
+    pub(crate) fn commit(&self, command: Command) {
+        assert_eq!(self.apply(vec![command]).replies, [Reply::Done]);
+    }
+
+    /// Returns how many QoS 2 packet IDs the broker has released in the message log.
+    pub(crate) fn released_id_count(&self) -> usize {
+        self.log.released_id_count()
+    }
+
+    /// Returns the number of persistent sessions and the number of messages in the log.
+    pub(crate) fn session_and_message_counts(&self) -> (usize, u64) {
+        let sessions = self.state.lock().unwrap().0.sessions_snapshot();
+        (sessions.count(), self.log.next_offset().get())
+    }
+
+    /// Waits until the cluster state records `client` as offline, and returns its session.
+    pub(crate) fn wait_for_offline_session(&self, client: &str) -> SessionReport {
+        let client = ClientId::new(client).unwrap();
+        let start = Instant::now();
+        loop {
+            let log_ranges = [Offset::default()..self.log.next_offset()];
+            let sessions = self.state.lock().unwrap().0.sessions_snapshot();
+            let report = sessions.report(&client, &log_ranges, 0).unwrap();
+            if report.expires.is_some() {
+                return report;
+            }
+            assert!(
+                start.elapsed() < TEST_TIMEOUT,
+                "timed out waiting for the session to go offline"
+            );
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Simulates losing or regaining contact with the cluster.
+    pub(crate) fn set_unavailable(&self, is_unavailable: bool) {
+        self.is_unavailable.store(is_unavailable, Ordering::SeqCst);
+    }
+
+    /// Simulates a node that temporarily has no cluster view, such as a core that is rejoining.
+    pub(crate) fn set_view_hidden(&self, is_view_hidden: bool) {
+        self.is_view_hidden.store(is_view_hidden, Ordering::SeqCst);
+    }
+
+    /// Returns the visibility waits requested since the last call.
+    pub(crate) fn take_visibility_waits(&self) -> Vec<(Revision, VisibilityWait)> {
+        std::mem::take(&mut self.visibility_waits.lock().unwrap())
+    }
+
+    /// Queues further proposals instead of committing them.
+    pub(crate) fn pause_commits(&self) {
+        *self.paused_queue.lock().unwrap() = Some(VecDeque::new());
+    }
+
+    /// Commits all queued proposals and resumes committing immediately.
+    pub(crate) fn resume_commits(&self) {
+        let mut paused_queue = self.paused_queue.lock().unwrap();
+        for (commands, done) in paused_queue.take().into_iter().flatten() {
+            done(Ok(self.apply(commands)));
+        }
+    }
+
+    /// Returns the number of queued proposals.
+    pub(crate) fn pending_proposals(&self) -> usize {
+        self.paused_queue
+            .lock()
+            .unwrap()
+            .as_ref()
+            .map_or(0, VecDeque::len)
+    }
+
+    pub(crate) fn wait_for_pending_proposals(&self, count: usize) {
+        wait_for_count(count, || self.pending_proposals());
+    }
+
+    pub(crate) fn route_count(&self) -> usize {
+        self.state.lock().unwrap().0.view().route_count()
+    }
+
+    /// Commits the oldest queued proposal.
+    pub(crate) fn commit_next(&self) {
+        let (commands, done) = self.pop_pending();
+        done(Ok(self.apply(commands)));
+    }
+
+    /// Commits the oldest queued proposal and locks the state before reporting the result. Calls to
+    /// `view` block until the returned guard is dropped.
+    pub(crate) fn commit_next_and_lock(&self) -> impl Drop + '_ {
+        let (commands, done) = self.pop_pending();
+        let committed = self.apply(commands);
+        let guard = self.state.lock().unwrap();
+        done(Ok(committed));
+        guard
+    }
+
+    /// Blocks commits and calls to `view` until the returned guard is dropped.
+    pub(crate) fn lock_state(&self) -> impl Drop + '_ {
+        self.state.lock().unwrap()
+    }
+
+    /// Waits until at least `count` proposals have been made in total.
+    pub(crate) fn wait_for_proposals(&self, count: usize) {
+        wait_for_count(count, || self.proposal_count());
+    }
+
+    pub(crate) fn proposal_count(&self) -> usize {
+        self.proposal_count.load(Ordering::SeqCst)
+    }
+
+    /// Fails the oldest queued proposal with `Unavailable`, which leaves its outcome unknown to the
+    /// broker.
+    pub(crate) fn fail_next(&self) {
+        let (_, done) = self.pop_pending();
+        let reason = "proposal dropped by the test".to_owned();
+        done(Err(Unavailable { reason }));
+    }
+
+    /// Rejects the oldest queued proposal, which must be a claim, as if another node owned the
+    /// client ID.
+    pub(crate) fn reject_next_claim(&self) {
+        let (_, done) = self.pop_pending();
+        let revision = self.state.lock().unwrap().0.revision();
+        let current = Some(Epoch::new(revision));
+        done(Ok(Committed {
+            revision,
+            replies: vec![Reply::Rejected(Rejection::ClaimLost { current })],
+        }));
+    }
+
+    fn pop_pending(&self) -> PendingProposal {
+        let oldest = self
+            .paused_queue
+            .lock()
+            .unwrap()
+            .as_mut()
+            .unwrap()
+            .pop_front();
+        oldest.expect("no proposal is queued")
+    }
+
+    /// Restarts the node as incarnation 2 and counts the notices of wills that incarnation 1 left
+    /// to the cluster.
+    pub(crate) fn restart_and_count_wills(&self) -> usize {
+        let node = NodeId::new(1);
+        let member_up = Command::MemberUp {
+            incarnation: Incarnation::new(2),
+            addresses: Vec::new(),
+            version: String::new(),
+        };
+        let offer = Command::OfferWills { to: node };
+        self.apply_as_incarnation(2, vec![member_up, offer])
+            .notices
+            .len()
+    }
+
+    fn apply(&self, commands: Vec<Command>) -> Committed {
+        let applied = self.apply_as_incarnation(1, commands);
+        let outcome = applied.outcomes.into_iter().next().unwrap();
+        Committed {
+            revision: applied.revision,
+            replies: outcome.unwrap().replies,
+        }
+    }
+
+    fn apply_as_incarnation(&self, incarnation: u64, commands: Vec<Command>) -> Applied {
+        let mut state = self.state.lock().unwrap();
+        let (state, sequence) = &mut *state;
+        *sequence += 1;
+        let batch = Batch {
+            time: Timestamp::new(1_000),
+            requests: vec![Request {
+                origin: Origin {
+                    node: NodeId::new(1),
+                    incarnation: Incarnation::new(incarnation),
+                },
+                sequence: Sequence::new(*sequence),
+                commands,
+            }],
+        };
+        let entry = wire::encode_batch(&batch);
+        let revision = state.revision().next();
+        state.apply(revision, &batch, &entry)
+    }
+}
+
+fn wait_for_count(expected: usize, current: impl Fn() -> usize) {
+    let start = Instant::now();
+    while current() < expected {
+        assert!(
+            start.elapsed() < TEST_TIMEOUT,
+            "timed out waiting for the count to rise; it is {}",
+            current()
+        );
+        thread::sleep(Duration::from_millis(1));
+    }
+}
+
+fn founder() -> Member {
+    Member {
+        id: NodeId::new(1),
+        name: NodeName::new("node@127.0.0.1").unwrap(),
+        roles: Roles::Both,
+        key: [1; 32],
+        addresses: vec!["127.0.0.1:4370".to_owned()],
+        version: "0.1.0".to_owned(),
+        election_slot: Some(0),
+        incarnation: Incarnation::new(1),
+        liveness: Liveness::Up,
+        retiring: false,
+    }
+}
+
+impl ControlPlane for LocalControlPlane {
+    fn propose(&self, commands: Vec<Command>, done: ProposalCallback) {
+        self.proposal_count.fetch_add(1, Ordering::SeqCst);
+        if self.is_unavailable.load(Ordering::SeqCst) {
+            let reason = "cluster made unavailable by the test".to_owned();
+            return done(Err(Unavailable { reason }));
+        }
+        if let Some(paused_queue) = self.paused_queue.lock().unwrap().as_mut() {
+            return paused_queue.push_back((commands, done));
+        }
+        done(Ok(self.apply(commands)));
+    }
+
+    fn view(&self, inspect: &mut dyn FnMut(&ClusterView)) {
+        if !self.is_view_hidden.load(Ordering::SeqCst) {
+            inspect(self.state.lock().unwrap().0.view());
+        }
+    }
+
+    fn when_visible(
+        &self,
+        revision: Revision,
+        wait: VisibilityWait,
+        done: Box<dyn FnOnce(bool) + Send>,
+    ) {
+        self.visibility_waits.lock().unwrap().push((revision, wait));
+        done(true);
+    }
+
+    fn write_log(&self, _: u8, commands: Vec<Command>, done: ProposalCallback) {
+        self.log.write(commands, done);
+    }
+
+    fn fetch_for_group(&self, request: GroupFetch, done: AssignmentCallback) {
+        let log = Arc::clone(&self.log);
+        // The broker fetches again after an empty result; the delay prevents a busy loop.
+        thread::spawn(move || {
+            thread::sleep(Duration::from_millis(5));
+            log.fetch_for_group(&request, done);
+        });
+    }
+
+    fn read_log(&self, read: LogRead, done: ReadCallback) {
+        self.log.read(read, done);
+    }
+}

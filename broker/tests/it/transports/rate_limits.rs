@@ -1,0 +1,149 @@
+//! Tests of per-listener rate and connection limits. Traffic above a rate limit is delayed, never
+//! dropped.
+
+use std::num::{NonZeroU32, NonZeroU64};
+use std::time::{Duration, Instant};
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::version::Version;
+
+use crate::support::{Client, Connector, TestBroker, TestCa, listener, message, wait_until};
+
+/// On several transports in parallel, has a client publish a burst to its own subscription. Returns
+/// the shortest time that any client needed to receive its burst.
+fn fastest_burst(
+    configure: impl Fn(&mut quorate_broker::ListenerConfig),
+    messages: u32,
+    payload_bytes: usize,
+) -> Duration {
+    let ca = TestCa::generate();
+    let mut fastest = Duration::MAX;
+    // Plain TCP, TLS, WebSocket, WebSocket over TLS, and TCP with a PROXY header.
+    let transports: Vec<_> = Connector::all(&ca).into_iter().take(5).collect();
+    let listeners = transports.iter().map(|(transport, _)| {
+        let mut listener = listener(transport.clone());
+        configure(&mut listener);
+        listener
+    });
+    let broker = TestBroker::with_listeners(listeners.collect());
+    let endpoints = transports.iter().zip(broker.broker().addresses());
+    std::thread::scope(|scope| {
+        let handles: Vec<_> = endpoints
+            .enumerate()
+            .map(|(index, ((_, connector), address))| {
+                scope.spawn(move || {
+                    let mut client = Client::from_stream(connector.open(*address), Version::V5);
+                    client.connect(&Connect::new(Version::V5, &format!("flood-{index}")));
+                    let topic = format!("flood/{index}");
+                    client.subscribe_to(&topic, QoS::AtMostOnce);
+                    time_burst(&mut client, &topic, messages, payload_bytes)
+                })
+            })
+            .collect();
+        for handle in handles {
+            fastest = fastest.min(handle.join().unwrap());
+        }
+    });
+    fastest
+}
+
+fn time_burst(client: &mut Client, topic: &str, messages: u32, payload_bytes: usize) -> Duration {
+    let start = Instant::now();
+    let mut bytes = Vec::new();
+    for number in 0..messages {
+        let mut payload = number.to_be_bytes().to_vec();
+        payload.resize(payload_bytes, 7);
+        let publish = Packet::Publish(message(topic, QoS::AtMostOnce, &payload));
+        quorate_mqtt::codec::encode(Version::V5, &publish, &mut bytes);
+    }
+    client.send_bytes(&bytes);
+    for number in 0..messages {
+        let received = client.receive();
+        let payload = received.as_publish().payload;
+        assert_eq!(payload[..4], number.to_be_bytes());
+        assert_eq!(payload.len(), payload_bytes);
+    }
+    let elapsed = start.elapsed();
+    client.expect_nothing_pending();
+    elapsed
+}
+
+#[test]
+fn message_rate_is_limited() {
+    let rate = NonZeroU32::new(100);
+    // The first 100 messages pass as a burst; the other 200 take two seconds.
+    let elapsed = fastest_burst(|listener| listener.max_messages_rate = rate, 300, 100);
+    assert!(elapsed >= Duration::from_millis(1900), "{elapsed:?}");
+}
+
+#[test]
+fn byte_rate_is_limited() {
+    let rate = NonZeroU64::new(50_000);
+    let elapsed = fastest_burst(|listener| listener.max_bytes_rate = rate, 15, 10_000);
+    assert!(elapsed >= Duration::from_millis(1700), "{elapsed:?}");
+}
+
+#[test]
+fn message_and_byte_limits_apply_together() {
+    let elapsed = fastest_burst(
+        |listener| {
+            listener.max_bytes_rate = NonZeroU64::new(20_000);
+            listener.max_messages_rate = NonZeroU32::new(30);
+        },
+        60,
+        10,
+    );
+    assert!(elapsed >= Duration::from_millis(900), "{elapsed:?}");
+}
+
+#[test]
+fn connect_rate_is_limited() {
+    let mut limited = listener(quorate_broker::ListenerTransport::TCP);
+    limited.max_connect_rate = NonZeroU32::new(10);
+    let broker = TestBroker::with_listeners(vec![limited]);
+    let start = Instant::now();
+    let mut clients: Vec<_> = (0..25).map(|_| broker.open_socket(Version::V5)).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.connect(&Connect::new(Version::V5, &format!("client-{number}")));
+    }
+    let elapsed = start.elapsed();
+    assert!(elapsed >= Duration::from_millis(1400), "{elapsed:?}");
+    for client in &mut clients {
+        client.expect_nothing_pending();
+    }
+}
+
+#[test]
+fn max_connections_applies_per_listener() {
+    let mut limited = listener(quorate_broker::ListenerTransport::TCP);
+    limited.max_connections = 2;
+    let broker = TestBroker::with_listeners(vec![
+        limited,
+        listener(quorate_broker::ListenerTransport::TCP),
+    ]);
+    let addresses = broker.broker().addresses();
+    let open = |listener_index: usize, id: &str| {
+        let mut client = Client::open(addresses[listener_index], Version::V5);
+        client.connect(&Connect::new(Version::V5, id));
+        client
+    };
+    let _first = open(0, "one");
+    let second = open(0, "two");
+    Client::open(addresses[0], Version::V5).expect_closed();
+    open(1, "three").expect_nothing_pending();
+    drop(second);
+    wait_until(|| {
+        let mut client = Client::open(addresses[0], Version::V5);
+        client.stream.write_all(&[0x10]).is_ok() && finish_connect(&mut client)
+    });
+}
+
+/// Sends the rest of a CONNECT whose first byte has been written. Returns whether the broker
+/// responds.
+fn finish_connect(client: &mut Client) -> bool {
+    let mut bytes = Vec::new();
+    let connect = Packet::Connect(Connect::new(Version::V5, "four"));
+    quorate_mqtt::codec::encode(Version::V5, &connect, &mut bytes);
+    client.stream.write_all(&bytes[1..]).is_ok() && client.try_receive().is_some()
+}

@@ -1,0 +1,230 @@
+//! Tests of WebSocket framing on an MQTT listener: fragmentation, control frames, close codes and
+//! size limits.
+
+use std::io::Write;
+use std::net::TcpStream;
+
+use quorate_broker::ListenerTransport;
+use quorate_broker::websocket::close_code::CloseCode;
+use quorate_broker::websocket::frame::Opcode;
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::encode;
+use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::version::Version;
+
+use crate::support::{
+    Client, TestBroker, WEBSOCKET_PATH, WebSocket, connect, listener, message, websocket_config,
+};
+
+fn broker() -> TestBroker {
+    TestBroker::with_listeners(vec![listener(ListenerTransport::Stream {
+        proxy_protocol: false,
+        tls: None,
+        websocket: Some(websocket_config()),
+    })])
+}
+
+fn open(broker: &TestBroker) -> WebSocket<TcpStream> {
+    WebSocket::open(connect(broker.address), WEBSOCKET_PATH)
+}
+
+fn encode_all(packets: &[Packet<'_>]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for packet in packets {
+        encode(Version::V5, packet, &mut bytes);
+    }
+    bytes
+}
+
+fn connect_packet() -> Vec<u8> {
+    encode_all(&[Packet::Connect(Connect::new(Version::V5, "someone"))])
+}
+
+/// Opens a WebSocket and completes the MQTT CONNECT handshake on it.
+fn open_connected(broker: &TestBroker) -> WebSocket<TcpStream> {
+    let mut web_socket = open(broker);
+    web_socket.send(true, Opcode::Binary, &connect_packet());
+    let (opcode, payload) = web_socket.receive().unwrap();
+    assert_eq!((opcode, payload[0]), (Opcode::Binary, 0x20));
+    web_socket
+}
+
+#[test]
+fn one_frame_may_carry_several_packets() {
+    let broker = broker();
+    let mut web_socket = open(&broker);
+    let mut payload = connect_packet();
+    payload.extend(encode_all(&[
+        Packet::PingReq,
+        Packet::PingReq,
+        Packet::PingReq,
+    ]));
+    web_socket.send(true, Opcode::Binary, &payload);
+    let mut client = Client::from_stream(Box::new(web_socket), Version::V5);
+    assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
+    for _ in 0..3 {
+        assert_eq!(client.receive().packet(), Packet::PingResp);
+    }
+    client.expect_nothing_pending();
+}
+
+#[test]
+fn one_packet_may_span_several_frames() {
+    let broker = broker();
+    for frame_bytes in [1, 2, 7, 1000] {
+        let mut web_socket = open(&broker);
+        web_socket.max_frame_bytes = frame_bytes;
+        let mut client = Client::from_stream(Box::new(web_socket), Version::V5);
+        client.connect(&Connect::new(Version::V5, "someone"));
+        client.subscribe_to("own", QoS::AtMostOnce);
+        let payload = vec![7; 3000];
+        client.send(&Packet::Publish(message("own", QoS::AtMostOnce, &payload)));
+        assert!(client.receive().as_publish().payload == payload);
+        client.expect_nothing_pending();
+    }
+    // A packet may also span several WebSocket messages.
+    let mut web_socket = open(&broker);
+    for byte in connect_packet() {
+        web_socket.send(true, Opcode::Binary, &[byte]);
+    }
+    assert_eq!(web_socket.receive().unwrap().1[0], 0x20);
+}
+
+#[test]
+fn control_frames_may_interleave_with_fragments() {
+    let broker = broker();
+    let mut web_socket = open(&broker);
+    let connect = connect_packet();
+    web_socket.send(true, Opcode::Ping, b"early");
+    assert_eq!(
+        web_socket.receive(),
+        Some((Opcode::Pong, b"early".to_vec()))
+    );
+    web_socket.send(false, Opcode::Binary, &connect[..5]);
+    web_socket.send(true, Opcode::Ping, b"");
+    assert_eq!(web_socket.receive(), Some((Opcode::Pong, Vec::new())));
+    web_socket.send(true, Opcode::Pong, b"unsolicited");
+    web_socket.send(true, Opcode::Continuation, &connect[5..]);
+    assert_eq!(web_socket.receive().unwrap().1[0], 0x20);
+    web_socket.send(true, Opcode::Ping, &[9; 125]);
+    assert_eq!(web_socket.receive(), Some((Opcode::Pong, vec![9; 125])));
+}
+
+#[test]
+fn close_frame_is_echoed_with_its_code() {
+    let broker = broker();
+    let mut web_socket = open_connected(&broker);
+    web_socket.send(true, Opcode::Close, &[0x0f, 0xa0, b'b', b'y', b'e']);
+    web_socket.expect_close(CloseCode::new(4000).unwrap());
+    let mut web_socket = open_connected(&broker);
+    web_socket.send(true, Opcode::Close, &[]);
+    assert_eq!(web_socket.receive(), Some((Opcode::Close, Vec::new())));
+    assert_eq!(web_socket.receive(), None);
+}
+
+#[test]
+fn broker_sends_close_frame_after_disconnect() {
+    let broker = broker();
+    let mut web_socket = open_connected(&broker);
+    web_socket.send(true, Opcode::Binary, &[0xe0, 0]);
+    web_socket.expect_close(CloseCode::NORMAL);
+    // The same if the client sends its own close frame right after the DISCONNECT.
+    let mut web_socket = open_connected(&broker);
+    web_socket.send(true, Opcode::Binary, &[0xe0, 0]);
+    web_socket.send(true, Opcode::Close, &[0x03, 0xe8]);
+    web_socket.expect_close(CloseCode::NORMAL);
+}
+
+#[test]
+fn invalid_frames_get_the_matching_close_code() {
+    let broker = broker();
+    let cases: [(&[u8], CloseCode); 5] = [
+        // A text frame.
+        (&[0x81, 0x81, 0, 0, 0, 0, b'x'], CloseCode::UNSUPPORTED_DATA),
+        // An unmasked frame.
+        (&[0x82, 0x02, 0xc0, 0], CloseCode::PROTOCOL_ERROR),
+        // A reserved bit is set.
+        (&[0xc2, 0x81, 0, 0, 0, 0, b'x'], CloseCode::PROTOCOL_ERROR),
+        // A continuation frame without a preceding fragment.
+        (&[0x80, 0x81, 0, 0, 0, 0, b'x'], CloseCode::PROTOCOL_ERROR),
+        // The header announces 2 MiB.
+        (
+            &[0x82, 0xff, 0, 0, 0, 0, 0, 0x20, 0, 0, 0, 0, 0, 0],
+            CloseCode::TOO_BIG,
+        ),
+    ];
+    for (frame, code) in cases {
+        let mut before_connect = open(&broker);
+        before_connect.stream.write_all(frame).unwrap();
+        before_connect.expect_close(code);
+        let mut after_connect = open_connected(&broker);
+        // Packets that precede the invalid frame are still answered.
+        after_connect.send(true, Opcode::Binary, &encode_all(&[Packet::PingReq]));
+        after_connect.stream.write_all(frame).unwrap();
+        assert_eq!(
+            after_connect.receive(),
+            Some((Opcode::Binary, vec![0xd0, 0]))
+        );
+        after_connect.expect_close(code);
+    }
+}
+
+#[test]
+fn fragmented_message_over_the_size_limit_is_refused() {
+    let broker = broker();
+    let mut web_socket = open_connected(&broker);
+    web_socket.send(false, Opcode::Binary, &encode_all(&[Packet::PingReq]));
+    assert_eq!(web_socket.receive(), Some((Opcode::Binary, vec![0xd0, 0])));
+    web_socket
+        .stream
+        .write_all(&[0x80, 0xff, 0, 0, 0, 0, 0, 0x10, 0xc8, 0xe0, 0, 0, 0, 0])
+        .unwrap();
+    web_socket.expect_close(CloseCode::TOO_BIG);
+}
+
+/// Only MQTT data counts as activity for the MQTT keep-alive.
+#[test]
+fn websocket_pings_do_not_extend_keep_alive() {
+    let broker = broker();
+    let mut web_socket = open(&broker);
+    let mut connect = Connect::new(Version::V5, "someone");
+    connect.keep_alive_s = 1;
+    web_socket.send(
+        true,
+        Opcode::Binary,
+        &encode_all(&[Packet::Connect(connect)]),
+    );
+    web_socket.receive().unwrap();
+    for _ in 0..100 {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        web_socket.send(true, Opcode::Ping, b"still here");
+        if let Some((Opcode::Binary, payload)) = web_socket.receive() {
+            let keep_alive_timeout = 0x8d;
+            assert_eq!((payload[0], payload[2]), (0xe0, keep_alive_timeout));
+            return;
+        }
+    }
+    panic!("connection outlived its keep-alive");
+}
+
+#[test]
+fn last_ping_of_an_unread_flood_is_answered() {
+    let broker = broker();
+    let mut web_socket = open_connected(&broker);
+    let stream = web_socket.stream.try_clone().unwrap();
+    let reader = std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_millis(300));
+        stream
+    });
+    for number in 0..20_000_u32 {
+        web_socket.send(true, Opcode::Ping, &number.to_be_bytes());
+    }
+    drop(reader.join().unwrap());
+    loop {
+        let (opcode, payload) = web_socket.receive().unwrap();
+        assert_eq!(opcode, Opcode::Pong);
+        if payload == 19_999_u32.to_be_bytes() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Tests that the leader can transfer leadership and leave the cluster under write load.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
+
+use super::support::{
+    Node, TestMachine, member_names, start_and_join, start_single_node, wait_for_outcome,
+};
+use crate::metrics::Role;
+
+const WRITERS: usize = 32;
+
+async fn write_until_stopped(node: Node, writer_id: usize, stop: Arc<AtomicBool>) {
+    let filter = TopicFilter::new(format!("load/{writer_id}")).unwrap();
+    let core = node.core().expect("the node should be in a cluster");
+    while !stop.load(Ordering::Relaxed) {
+        let filter = filter.clone();
+        // Proposals in flight during the leader transfer may fail.
+        let _ = core.propose(Command::AddRoute { filter }).await;
+    }
+}
+
+/// Under load, the leader's log is always ahead of its successor's. That must not prevent the
+/// transfer.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_leaves_under_write_load() {
+    let machines = ["one", "two", "three"].map(TestMachine::new);
+    let leader = start_single_node(&machines[0]).await;
+    let mut followers = Vec::new();
+    for machine in &machines[1..] {
+        followers.push(start_and_join(machine, &machines[0], &leader).await);
+    }
+    assert_eq!(leader.core().unwrap().metrics().role, Role::Leader);
+    let stop = Arc::<AtomicBool>::default();
+    let writers: Vec<_> = (0..WRITERS)
+        .map(|writer_id| {
+            let node = followers[writer_id % followers.len()].clone();
+            tokio::spawn(write_until_stopped(node, writer_id, Arc::clone(&stop)))
+        })
+        .collect();
+    leader.leave().await.unwrap();
+    wait_for_outcome(&leader).await.unwrap();
+    stop.store(true, Ordering::Relaxed);
+    for writer in writers {
+        writer.await.unwrap();
+    }
+    for node in &followers {
+        assert!(!member_names(node).contains(&machines[0].name()));
+        node.shutdown().await;
+    }
+    leader.shutdown().await;
+}

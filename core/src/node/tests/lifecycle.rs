@@ -1,0 +1,202 @@
+//! Tests of lifecycle edge cases: cancelled and refused joins, lost or restored data, a changed
+//! cluster name, and shutdown.
+
+use quorate_model::cluster::member::Roles;
+
+use super::support::{
+    TestMachine, admit_then_fail_disk, create_core_token, join_options, member_names,
+    start_and_join, start_single_node, wait_for_outcome, wait_until,
+};
+use crate::{JoinError, LeaveError, MembershipState, NodeError, OperationError, Phase};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leave_cancels_an_unanswered_join() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    admit_then_fail_disk(&joiner, &seed, &member).await;
+    member.shutdown().await;
+    let node = joiner.start().await;
+    assert_eq!(node.phase(), Phase::Joining);
+    node.leave().await.unwrap();
+    let message = wait_for_outcome(&node).await.unwrap();
+    assert!(message.contains("force-leave guest@127.0.0.1"), "{message}");
+    assert_eq!(joiner.stored_identity().pending_join, None);
+    assert_eq!(node.phase(), Phase::Member);
+    assert_eq!(member_names(&node), [joiner.name()]);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unpromoted_node_can_leave_an_unreachable_cluster() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    admit_then_fail_disk(&joiner, &seed, &member).await;
+    member.shutdown().await;
+    joiner.apply_failed_write();
+    let node = joiner.start().await;
+    assert_eq!(node.phase(), Phase::Joining);
+    node.leave().await.unwrap();
+    assert_eq!(node.leave().await, Err(LeaveError::Busy));
+    let message = wait_for_outcome(&node).await.unwrap();
+    assert!(
+        message.contains("no core of the cluster is reachable"),
+        "{message}"
+    );
+    assert_eq!(node.phase(), Phase::Removed);
+    assert!(matches!(
+        joiner.stored_identity().state,
+        MembershipState::Removed { .. }
+    ));
+    node.init().await.unwrap();
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_removed_while_joining_reports_it_and_cannot_reuse_its_token() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    let token = admit_then_fail_disk(&joiner, &seed, &member).await;
+    member.force_leave(joiner.name()).await.unwrap();
+    assert_eq!(member_names(&member), [seed.name()]);
+    joiner.apply_failed_write();
+    let node = joiner.start().await;
+    wait_until("the node learns of its removal", || {
+        node.phase() == Phase::Removed
+    })
+    .await;
+    let result = wait_for_outcome(&node).await;
+    assert_eq!(result, Err(OperationError::Join(JoinError::Removed)));
+    assert_eq!(node.leave().await, Err(LeaveError::NotInCluster));
+    // A core token is single-use, even after the node that used it was removed.
+    node.join(join_options(&seed, token)).await.unwrap();
+    let error = wait_for_outcome(&node).await.unwrap_err().to_string();
+    assert!(error.contains("works once"), "{error}");
+    assert_eq!(node.phase(), Phase::Removed);
+    node.shutdown().await;
+    member.shutdown().await;
+}
+
+/// The node may already have voted, and must not vote twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn joining_node_with_lost_store_refuses_to_start() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    admit_then_fail_disk(&joiner, &seed, &member).await;
+    joiner.apply_failed_write();
+    joiner.lose_stores();
+    let error = joiner.try_start().await.unwrap_err();
+    assert!(matches!(error, NodeError::StoreMissing { .. }), "{error}");
+    member.shutdown().await;
+}
+
+/// A restored log may lack acknowledged entries. Every start increments the incarnation, so only
+/// the first start may contact the cluster; later ones could catch up and be accepted.
+#[tokio::test(flavor = "multi_thread")]
+async fn node_restored_from_backup_stops_permanently() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    start_and_join(&joiner, &seed, &member)
+        .await
+        .shutdown()
+        .await;
+    let backup = joiner.stored_identity();
+    for _ in 0..2 {
+        let node = joiner.start().await;
+        wait_until("the new incarnation is up", || node.is_up()).await;
+        node.shutdown().await;
+    }
+    joiner.restore_identity(backup);
+    let node = joiner.start().await;
+    let failure = node.failed().await;
+    assert!(
+        failure.contains("a later incarnation of this node"),
+        "{failure}"
+    );
+    node.shutdown().await;
+    let error = joiner.try_start().await.unwrap_err();
+    assert!(matches!(error, NodeError::Superseded), "{error}");
+    member.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicant_cannot_be_joined_manually() {
+    let (seed, joiner) = (
+        TestMachine::new("host"),
+        TestMachine::with_roles("guest", Roles::Replicant),
+    );
+    let member = start_single_node(&seed).await;
+    let node = joiner.start().await;
+    let token = create_core_token(&member).await;
+    let result = node.join(join_options(&seed, token)).await;
+    assert_eq!(result, Err(JoinError::NotACore));
+    assert_eq!(node.phase(), Phase::Idle);
+    node.shutdown().await;
+    member.shutdown().await;
+}
+
+/// Stale peer hints would be dialled at every start.
+#[tokio::test(flavor = "multi_thread")]
+async fn peer_hint_is_dropped_when_the_peer_leaves() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    let peer_count =
+        |machine: &TestMachine| machine.stored_identity().membership().unwrap().peers.len();
+    wait_until("both nodes have stored a peer hint", || {
+        peer_count(&seed) == 1 && peer_count(&joiner) == 1
+    })
+    .await;
+    node.leave().await.unwrap();
+    wait_for_outcome(&node).await.unwrap();
+    wait_until("the peer hint is dropped", || peer_count(&seed) == 0).await;
+    node.shutdown().await;
+    member.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_cluster_name_is_rejected_at_startup() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    node.shutdown().await;
+    member.shutdown().await;
+    for machine in [&seed, &joiner] {
+        machine.set_cluster_name("other");
+        let error = machine.try_start().await.unwrap_err().to_string();
+        assert!(
+            error.contains("cluster host") && error.contains("cluster.name is other"),
+            "{error}"
+        );
+    }
+    // A joined node accepts both its originally configured name and the cluster's actual name.
+    seed.set_cluster_name("host");
+    let member = seed.start().await;
+    for name in ["guest", "host"] {
+        joiner.set_cluster_name(name);
+        joiner.start().await.shutdown().await;
+    }
+    member.shutdown().await;
+}
+
+/// Publishers to the node's clients then need not wait for its lease to expire.
+#[tokio::test(flavor = "multi_thread")]
+async fn core_with_clients_marks_itself_down_on_shutdown() {
+    let [seed, joiner] = ["host", "guest"].map(|name| TestMachine::with_roles(name, Roles::Both));
+    let member = start_single_node(&seed).await;
+    let other = start_and_join(&joiner, &seed, &member).await;
+    let count_up = || {
+        let core = member.core().unwrap();
+        let up = core.read_stale(|state| {
+            state
+                .view()
+                .members()
+                .filter(|member| member.is_up())
+                .count()
+        });
+        up.value
+    };
+    wait_until("both nodes are up", || count_up() == 2).await;
+    other.shutdown().await;
+    assert_eq!(count_up(), 1);
+    member.shutdown().await;
+}

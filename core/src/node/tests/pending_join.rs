@@ -1,0 +1,90 @@
+//! Tests of a pending join: the operator corrects its address or disconnects, or the wrong cluster
+//! responds.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use super::support::{
+    Node, TestMachine, admit_then_fail_disk, create_core_token, free_address, join_options,
+    member_names, start_single_node, wait_for_outcome,
+};
+use crate::JoinOptions;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_join_request_corrects_an_unreachable_address() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    let node = start_single_node(&joiner).await;
+    let reachable = join_options(&seed, create_core_token(&member).await);
+    let unreachable = JoinOptions {
+        core: free_address().to_string(),
+        ..reachable.clone()
+    };
+    node.join(unreachable).await.unwrap();
+    node.join(reachable).await.unwrap();
+    wait_for_outcome(&node).await.unwrap();
+    assert_eq!(member_names(&member).len(), 2);
+    node.shutdown().await;
+    member.shutdown().await;
+}
+
+/// Uses a single-threaded runtime, so that the join task cannot run before its caller is dropped.
+#[tokio::test]
+async fn join_completes_after_its_caller_is_dropped() {
+    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let member = start_single_node(&seed).await;
+    let node = start_single_node(&joiner).await;
+    let options = join_options(&seed, create_core_token(&member).await);
+    {
+        let mut join_future = pin!(node.join(options));
+        poll_fn(|context| {
+            assert!(join_future.as_mut().poll(context).is_pending());
+            Poll::Ready(())
+        })
+        .await;
+    }
+    wait_for_outcome(&node).await.unwrap();
+    assert_eq!(member_names(&member).len(), 2);
+    node.shutdown().await;
+    member.shutdown().await;
+}
+
+/// This can happen when a deployment template gives every node the same cookie, and a core that
+/// lost its disk forms a new cluster at its old address.
+#[tokio::test(flavor = "multi_thread")]
+async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
+    let (seed, joiner, impostor_machine) = (
+        TestMachine::new("host"),
+        TestMachine::new("guest"),
+        TestMachine::new("double"),
+    );
+    for machine in [&seed, &joiner, &impostor_machine] {
+        machine.set_cluster_name("template");
+        machine.use_shared_cookie();
+    }
+    let member = start_single_node(&seed).await;
+    admit_then_fail_disk(&joiner, &seed, &member).await;
+    member.shutdown().await;
+    impostor_machine.take_address_of(&seed);
+    seed.change_address();
+    let impostor = start_single_node(&impostor_machine).await;
+    let node = joiner.start().await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(member_names(&impostor).len(), 1);
+    assert!(node.identity().pending_join.is_some());
+    let member = seed.start().await;
+    let options = JoinOptions {
+        core: seed.address(),
+        token: None,
+        may_wipe: false,
+    };
+    node.join(options).await.unwrap();
+    wait_for_outcome(&node).await.unwrap();
+    let cluster_id = |node: &Node| node.identity().membership().unwrap().cluster;
+    assert_eq!(cluster_id(&node), cluster_id(&member));
+    for node in [node, member, impostor] {
+        node.shutdown().await;
+    }
+}

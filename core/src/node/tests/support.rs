@@ -1,0 +1,471 @@
+//! Fixtures for the node lifecycle tests: `TestMachine`, whose disk, address and clock survive node
+//! restarts, and helpers that form and join clusters.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::time::Duration;
+
+use quinn::{AsyncUdpSocket, Runtime};
+use quorate_faults::ports::free_port;
+use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::token::TokenRole;
+use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::mutant::ActiveMutant;
+use quorate_model::timing::Timing;
+use quorate_raft_store::{Engine, MemoryEngine, StoreError};
+use quorate_transport::{CookieKey, Environment, JoinToken, NoForwarding, TransportConfig};
+use rustls::time_provider::TimeProvider;
+use rustls_pki_types::UnixTime;
+use tokio::time::Instant;
+
+use crate::config::CoreConfig;
+use crate::raft::io_mode::IoMode;
+use crate::state::clock::{SystemClock, WallClock};
+use crate::state::observer::NoObserver;
+use crate::{
+    BootstrapDiscovery, BootstrapMode, CoreNode, DiskError, FaultPoint, JoinOptions, MemberStage,
+    MembershipOperation, MembershipState, NodeError, NodeIdentity, NodeSettings, OperationError,
+    Phase, Platform,
+};
+
+pub(super) type Node = CoreNode;
+
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// A machine on which a node can be started repeatedly: an in-memory disk, a port and a clock.
+pub(super) struct TestMachine {
+    name: NodeName,
+    roles: Roles,
+    /// The configured `cluster.name`.
+    cluster_name: Mutex<ClusterName>,
+    cookie: Mutex<Option<CookieKey>>,
+    address: Mutex<SocketAddr>,
+    disk: Mutex<Disk>,
+    fault_hook: Mutex<Option<FaultHook>>,
+    clock: Arc<OffsetClock>,
+    discovery: Mutex<Option<Arc<dyn BootstrapDiscovery>>>,
+}
+
+/// The system clock, shifted by a number of days.
+#[derive(Debug, Default)]
+struct OffsetClock {
+    offset_days: AtomicI64,
+}
+
+impl WallClock for OffsetClock {
+    fn now(&self) -> Timestamp {
+        let offset_ms = self.offset_days.load(Ordering::Relaxed) * 24 * 3_600 * 1_000;
+        Timestamp::new(SystemClock.now().get().saturating_add_signed(offset_ms))
+    }
+}
+
+impl TimeProvider for OffsetClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        let now = Duration::from_millis(self.now().get());
+        Some(UnixTime::since_unix_epoch(now))
+    }
+}
+
+type FaultHook = Arc<dyn Fn(FaultPoint) + Send + Sync>;
+
+#[derive(Default)]
+struct Disk {
+    identity: Option<NodeIdentity>,
+    /// The identity whose write last failed.
+    failed_write: Option<NodeIdentity>,
+    fails_join_write: bool,
+    stores: BTreeMap<NodeId, Arc<MemoryEngine>>,
+    shards: BTreeMap<(NodeId, u8), Arc<MemoryEngine>>,
+    blocks_shard_open: bool,
+    /// `None` if the free space is unknown.
+    free_bytes: Option<u64>,
+}
+
+pub(super) fn free_address() -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, free_port()).into()
+}
+
+impl TestMachine {
+    pub(super) fn new(name: &str) -> Arc<Self> {
+        Self::with_roles(name, Roles::Core)
+    }
+
+    pub(super) fn with_roles(name: &str, roles: Roles) -> Arc<Self> {
+        Arc::new(Self {
+            roles,
+            name: NodeName::new(format!("{name}@127.0.0.1")).unwrap(),
+            cluster_name: Mutex::new(ClusterName::new(name).unwrap()),
+            cookie: Mutex::default(),
+            address: Mutex::new(free_address()),
+            disk: Mutex::default(),
+            fault_hook: Mutex::default(),
+            clock: Arc::default(),
+            discovery: Mutex::default(),
+        })
+    }
+
+    /// Makes the node bootstrap through `discovery`. Call this before its first start.
+    pub(super) fn set_discovery(&self, discovery: Arc<dyn BootstrapDiscovery>) {
+        *self.discovery.lock().unwrap() = Some(discovery);
+    }
+
+    fn bootstrap_mode(&self) -> BootstrapMode {
+        match self.discovery.lock().unwrap().clone() {
+            Some(discovery) => BootstrapMode::Discovery(discovery),
+            None if self.roles.is_core() => BootstrapMode::SingleNode,
+            None => BootstrapMode::Manual,
+        }
+    }
+
+    pub(super) fn address(&self) -> String {
+        self.address.lock().unwrap().to_string()
+    }
+
+    pub(super) fn advance_days(&self, days: i64) {
+        self.clock.offset_days.fetch_add(days, Ordering::Relaxed);
+    }
+
+    pub(super) fn name(&self) -> NodeName {
+        self.name.clone()
+    }
+
+    /// Uses a new address from the next start on.
+    pub(super) fn change_address(&self) {
+        *self.address.lock().unwrap() = free_address();
+    }
+
+    /// Uses the address of `other` from the next start on.
+    pub(super) fn take_address_of(&self, other: &Self) {
+        *self.address.lock().unwrap() = *other.address.lock().unwrap();
+    }
+
+    /// Configures a cookie that is the same on all machines with the same cluster name.
+    pub(super) fn use_shared_cookie(&self) {
+        let cookie = CookieKey::derive(
+            "a cookie for many nodes",
+            self.cluster_name.lock().unwrap().as_str(),
+        );
+        *self.cookie.lock().unwrap() = Some(cookie);
+    }
+
+    /// Makes the disk fail to write the new identity of a node that was just admitted.
+    pub(super) fn set_fail_join_write(&self, fails: bool) {
+        self.disk().fails_join_write = fails;
+    }
+
+    /// Applies the failed identity write, as if the node had crashed right after it succeeded.
+    pub(super) fn apply_failed_write(&self) {
+        let mut disk = self.disk();
+        disk.identity = Some(
+            disk.failed_write
+                .take()
+                .expect("an identity write should have failed"),
+        );
+    }
+
+    /// Overwrites the identity, as restoring a backup would.
+    pub(super) fn restore_identity(&self, identity: NodeIdentity) {
+        self.disk().identity = Some(identity);
+    }
+
+    pub(super) fn lose_stores(&self) {
+        self.disk().stores.clear();
+    }
+
+    pub(super) fn stored_identity(&self) -> NodeIdentity {
+        self.disk().identity.clone().expect("no identity stored")
+    }
+
+    /// Pauses the node at a fault point. The future completes when the node gets there, and panics
+    /// if it does not in time. The sender resumes the node.
+    pub(super) fn pause_at(
+        &self,
+        pause_point: FaultPoint,
+    ) -> (impl Future<Output = ()> + use<>, mpsc::SyncSender<()>) {
+        let (reached_tx, reached_rx) = mpsc::sync_channel(1);
+        let (resume_tx, resume_rx) = mpsc::sync_channel(1);
+        let resume_rx = Mutex::new(resume_rx);
+        self.set_fault_hook(move |point| {
+            if point == pause_point && reached_tx.try_send(()).is_ok() {
+                resume_rx.lock().unwrap().recv().unwrap();
+            }
+        });
+        let was_reached = async move {
+            let wait = tokio::task::spawn_blocking(move || reached_rx.recv_timeout(WAIT_TIMEOUT));
+            assert!(
+                wait.await.unwrap().is_ok(),
+                "{pause_point:?} was not reached"
+            );
+        };
+        (was_reached, resume_tx)
+    }
+
+    fn set_fault_hook(&self, set_fault_hook: impl Fn(FaultPoint) + Send + Sync + 'static) {
+        *self.fault_hook.lock().unwrap() = Some(Arc::new(set_fault_hook));
+    }
+
+    /// While set, opening the message log's shards blocks.
+    pub(super) fn set_block_shard_open(&self, blocks: bool) {
+        self.disk().blocks_shard_open = blocks;
+    }
+
+    pub(super) fn set_free_bytes(&self, bytes: u64) {
+        self.disk().free_bytes = Some(bytes);
+    }
+
+    fn disk(&self) -> MutexGuard<'_, Disk> {
+        self.disk.lock().unwrap()
+    }
+
+    pub(super) fn set_cluster_name(&self, name: &str) {
+        *self.cluster_name.lock().unwrap() = ClusterName::new(name).unwrap();
+    }
+
+    pub(super) async fn start(self: &Arc<Self>) -> Node {
+        self.try_start().await.unwrap()
+    }
+
+    pub(super) async fn try_start(self: &Arc<Self>) -> Result<Node, NodeError> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            match self.start_once().await {
+                // QUIC releases the socket shortly after the previous node has stopped.
+                Err(NodeError::Socket(_)) if Instant::now() < deadline => {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn start_once(self: &Arc<Self>) -> Result<Node, NodeError> {
+        let settings = NodeSettings {
+            name: self.name.clone(),
+            roles: self.roles,
+            cluster_name: self.cluster_name.lock().unwrap().clone(),
+            advertise: vec![self.address()],
+            version: String::from("test"),
+            cookie: self.cookie.lock().unwrap().clone(),
+            pki: None,
+            bootstrap_mode: self.bootstrap_mode(),
+            shards: 2,
+            timing: Timing::FAST,
+            transport: TransportConfig::default(),
+            environment: Environment {
+                time: self.clock.clone(),
+                ..Environment::system(7)
+            },
+            forward_handler: Arc::new(NoForwarding),
+            client_count: Arc::new(|| None),
+            mutant: ActiveMutant::NONE,
+            // No session reads the message log in these tests, so it has no size limit.
+            adjust_config: Box::new(|config| CoreConfig {
+                max_log_bytes: None,
+                min_free_disk: Some(100),
+                hash_seed: 7,
+                ..config
+            }),
+        };
+        let platform = Arc::new(TestPlatform(Arc::clone(self)));
+        let (clock, observer) = (self.clock.clone(), Arc::new(NoObserver));
+        CoreNode::start(settings, platform, clock, observer).await
+    }
+}
+
+struct TestPlatform(Arc<TestMachine>);
+
+impl Platform for TestPlatform {
+    fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
+        Ok(self.0.disk().identity.clone())
+    }
+
+    fn save_identity(&self, identity: &NodeIdentity) -> Result<(), DiskError> {
+        let mut disk = self.0.disk();
+        let stage = identity.membership().map(|membership| &membership.stage);
+        if disk.fails_join_write && stage == Some(&MemberStage::Joining) {
+            disk.failed_write = Some(identity.clone());
+            return Err(DiskError {
+                operation: "write",
+                target: String::from("the identity"),
+                cause: String::from("the disk is full"),
+            });
+        }
+        disk.identity = Some(identity.clone());
+        Ok(())
+    }
+
+    fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
+        let mut disk = self.0.disk();
+        Ok(disk.stores.entry(node).or_default().clone())
+    }
+
+    fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while self.0.disk().blocks_shard_open && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        let mut disk = self.0.disk();
+        let engines = (0..shards).map(|shard| {
+            let engine = disk.shards.entry((node, shard)).or_default().clone();
+            engine as Arc<dyn Engine>
+        });
+        Ok(engines.collect())
+    }
+
+    fn has_store(&self, node: NodeId) -> bool {
+        self.0.disk().stores.contains_key(&node)
+    }
+
+    fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
+        self.0.disk().stores.retain(|id, _| Some(*id) == node);
+        Ok(())
+    }
+
+    fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        socket(*self.0.address.lock().unwrap())
+    }
+
+    fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        socket((Ipv4Addr::LOCALHOST, 0).into())
+    }
+
+    fn io_mode(&self) -> IoMode {
+        IoMode::Thread
+    }
+
+    fn free_disk_bytes(&self) -> Option<u64> {
+        self.0.disk().free_bytes
+    }
+
+    fn random(&self) -> u128 {
+        // A token ID is a convenient source of random bits.
+        let token = JoinToken::generate(
+            TokenRole::Core,
+            quorate_transport::CaFingerprint::new([0; 32]),
+        );
+        u128::from(token.unwrap().id.get())
+    }
+
+    fn fault_point(&self, point: FaultPoint) {
+        let fault_hook = self.0.fault_hook.lock().unwrap().clone();
+        if let Some(fault_hook) = fault_hook {
+            fault_hook(point);
+        }
+    }
+}
+
+pub(super) fn socket(address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    quinn::TokioRuntime.wrap_udp_socket(UdpSocket::bind(address)?)
+}
+
+/// Polls `condition` until it holds, and panics with `description` on timeout.
+pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !condition() {
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting until {description}"
+        );
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Starts a node and waits until it has formed a single-node cluster.
+pub(super) async fn start_single_node(machine: &Arc<TestMachine>) -> Node {
+    let node = machine.start().await;
+    wait_until("the node has formed a cluster", || {
+        node.phase() == Phase::Member && node.is_up()
+    })
+    .await;
+    node
+}
+
+pub(super) async fn create_core_token(node: &Node) -> JoinToken {
+    node.create_token(TokenRole::Core, HOUR).await.unwrap().0
+}
+
+pub(super) fn join_options(seed: &TestMachine, token: JoinToken) -> JoinOptions {
+    JoinOptions {
+        core: seed.address(),
+        token: Some(token),
+        may_wipe: false,
+    }
+}
+
+/// Waits for the running join or leave to finish and returns its outcome.
+pub(super) async fn wait_for_outcome(node: &Node) -> Result<String, OperationError> {
+    let mut operation = node.watch_operation();
+    let is_finished = |operation: &Option<MembershipOperation>| {
+        operation
+            .as_ref()
+            .is_some_and(|operation| operation.outcome.is_some())
+    };
+    let finished = tokio::time::timeout(WAIT_TIMEOUT, operation.wait_for(is_finished)).await;
+    let finished = finished
+        .expect("the operation should finish")
+        .unwrap()
+        .clone();
+    finished.unwrap().outcome.unwrap()
+}
+
+/// Starts a node on `machine` and joins it to the cluster of `member`, which runs on `seed`.
+pub(super) async fn start_and_join(
+    machine: &Arc<TestMachine>,
+    seed: &TestMachine,
+    member: &Node,
+) -> Node {
+    let node = start_single_node(machine).await;
+    let token = create_core_token(member).await;
+    node.join(join_options(seed, token)).await.unwrap();
+    wait_for_outcome(&node).await.unwrap();
+    node
+}
+
+/// Gets a node on `machine` admitted, then fails its disk before it can persist its new identity.
+/// Leaves the node stopped with the join pending, and returns the join token.
+pub(super) async fn admit_then_fail_disk(
+    machine: &Arc<TestMachine>,
+    seed: &TestMachine,
+    member: &Node,
+) -> JoinToken {
+    machine.set_fail_join_write(true);
+    let node = start_single_node(machine).await;
+    let token = create_core_token(member).await;
+    let mut options = join_options(seed, token.clone());
+    if machine.cookie.lock().unwrap().is_some() {
+        options.token = None;
+    }
+    node.join(options).await.unwrap();
+    let failure = node.failed().await;
+    assert!(failure.contains("the disk is full"), "{failure}");
+    node.shutdown().await;
+    machine.set_fail_join_write(false);
+    let stored_identity = machine.stored_identity();
+    assert!(matches!(
+        stored_identity.state,
+        MembershipState::InCluster(_)
+    ));
+    assert!(
+        stored_identity
+            .pending_join
+            .is_some_and(|pending| pending.may_be_admitted())
+    );
+    let names = member_names(member);
+    assert!(names.contains(&machine.name()), "{names:?}");
+    token
+}
+
+pub(super) fn member_names(node: &Node) -> Vec<NodeName> {
+    let core = node.core().expect("the node should be in a cluster");
+    let names = core.read_stale(|state| {
+        let members = state.view().members();
+        members.map(|member| member.name.clone()).collect()
+    });
+    names.value
+}

@@ -1,0 +1,296 @@
+//! One MQTT connection of a test client. Records each request in the history, then passes it to a
+//! driver task: rumqttc for clean sessions, or the hand-written `raw` driver for persistent ones.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_checkers::history::{Action, Message, Response};
+use rumqttc::v5::AsyncClient;
+use rumqttc::v5::mqttbytes::QoS;
+use tokio::sync::{mpsc, watch};
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+
+use super::raw::{self, SessionState};
+use super::tracker::{PendingRequest, RequestTracker};
+use super::{payload, rumqttc_driver};
+use crate::recorder::Recorder;
+
+/// Publishes are skipped while this many requests are unacknowledged.
+const MAX_PENDING_REQUESTS: usize = 200;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ConnectionState {
+    Connecting,
+    Connected { session_present: bool },
+    Closed,
+}
+
+/// The node to connect to and the contents of the CONNECT packet.
+pub(super) struct ConnectOptions {
+    pub(super) client_id: String,
+    pub(super) node: String,
+    pub(super) address: SocketAddr,
+    pub(super) will: Option<Message>,
+    /// Client-side state of a persistent session; `None` for a clean session.
+    pub(super) session: Option<Arc<Mutex<SessionState>>>,
+    /// How long to wait for CONNACK. A node that has lost its lease or its quorum accepts no
+    /// clients, so the client gives up and tries another.
+    pub(super) connect_timeout: Duration,
+}
+
+pub(super) struct Connection {
+    tracker: Arc<Mutex<RequestTracker>>,
+    pub(super) state: watch::Receiver<ConnectionState>,
+    sender: RequestSender,
+    driver: AbortHandle,
+    connection_id: u32,
+    /// Client-side state of a persistent session, including its unacknowledged publishes.
+    session: Option<Arc<Mutex<SessionState>>>,
+}
+
+/// The channel to the driver task.
+enum RequestSender {
+    Rumqttc(AsyncClient),
+    Raw(mpsc::Sender<raw::Request>),
+}
+
+pub(super) fn to_qos(level: u8) -> QoS {
+    match level {
+        0 => QoS::AtMostOnce,
+        1 => QoS::AtLeastOnce,
+        _ => QoS::ExactlyOnce,
+    }
+}
+
+/// Locks `mutex`, ignoring poisoning.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Connection {
+    /// Connects and waits for CONNACK. Returns `None` if the attempt fails or times out.
+    pub(super) async fn open(recorder: &Recorder, options: ConnectOptions) -> Option<Self> {
+        let connection_id = recorder.next_connection();
+        let operation = recorder.invoke(Action::Connect {
+            connection: connection_id,
+            client: options.client_id.clone(),
+            node: options.node.clone(),
+            is_persistent: options.session.is_some(),
+            will: options.will.clone(),
+        });
+        let tracker = Arc::new(Mutex::new(RequestTracker::new(
+            recorder.clone(),
+            connection_id,
+        )));
+        let (state_tx, state_rx) = watch::channel(ConnectionState::Connecting);
+        let reporter = raw::StateReporter {
+            connect_operation: operation,
+            tracker: Arc::clone(&tracker),
+            state: state_tx,
+        };
+        let (session, connect_timeout) = (options.session.clone(), options.connect_timeout);
+        let (sender, driver) = match session.clone() {
+            None => {
+                let (requests, driver) = rumqttc_driver::start(options, reporter);
+                (RequestSender::Rumqttc(requests), driver)
+            }
+            Some(session) => {
+                let (requests, driver) = raw::start(options, reporter, session);
+                (RequestSender::Raw(requests), driver)
+            }
+        };
+        let mut connection = Self {
+            tracker,
+            state: state_rx,
+            sender,
+            driver: driver.abort_handle(),
+            connection_id,
+            session,
+        };
+        let connack = connection
+            .state
+            .wait_for(|state| *state != ConnectionState::Connecting);
+        let is_connected = matches!(
+            timeout(connect_timeout, connack).await,
+            Ok(Ok(state)) if matches!(*state, ConnectionState::Connected { .. })
+        );
+        if !is_connected {
+            // On a timeout the outcome is unknown: the node may have accepted the CONNECT.
+            if *connection.state.borrow() == ConnectionState::Connecting {
+                connection.driver.abort();
+                let mut tracker = lock(&connection.tracker);
+                tracker.is_closed = true;
+                recorder.info(operation, "timed out waiting for CONNACK");
+            }
+            return None;
+        }
+        Some(connection)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        *self.state.borrow() == ConnectionState::Closed
+    }
+
+    /// Whether all requests have been acknowledged. Publishes are ignored unless
+    /// `include_publishes` is set.
+    pub(super) fn is_idle(&self, include_publishes: bool) -> bool {
+        let is_session_idle = self
+            .session
+            .as_ref()
+            .map(|session| lock(session).unacked_count() == 0);
+        lock(&self.tracker).is_idle(include_publishes)
+            && (!include_publishes || is_session_idle != Some(false))
+    }
+
+    /// Whether all retained reads have completed.
+    pub(super) fn reads_complete(&self) -> bool {
+        lock(&self.tracker).reads_complete()
+    }
+
+    pub(super) fn publish(&self, message: Message) {
+        let session_pending = self
+            .session
+            .as_ref()
+            .map_or(0, |session| lock(session).unacked_count());
+        let mut tracker = lock(&self.tracker);
+        if tracker.pending_count() + session_pending >= MAX_PENDING_REQUESTS {
+            return;
+        }
+        let operation = tracker.recorder.invoke(Action::Publish {
+            connection: self.connection_id,
+            message: message.clone(),
+        });
+        let qos = message.qos;
+        self.submit(
+            &mut tracker,
+            PendingRequest::Publish { operation, qos },
+            || raw::Request::Publish {
+                operation,
+                message: message.clone(),
+            },
+        );
+    }
+
+    pub(super) fn subscribe(&self, filter: &str, qos: u8) {
+        let mut tracker = lock(&self.tracker);
+        let operation = tracker.recorder.invoke(Action::Subscribe {
+            connection: self.connection_id,
+            filter: filter.to_owned(),
+            qos,
+        });
+        let pending = PendingRequest::Subscribe { operation };
+        self.submit(&mut tracker, pending, || raw::Request::Subscribe {
+            filter: filter.to_owned(),
+            qos,
+        });
+    }
+
+    pub(super) fn unsubscribe(&self, filter: &str) {
+        let mut tracker = lock(&self.tracker);
+        let operation = tracker.recorder.invoke(Action::Unsubscribe {
+            connection: self.connection_id,
+            filter: filter.to_owned(),
+        });
+        let pending = PendingRequest::Unsubscribe { operation };
+        self.submit(&mut tracker, pending, || raw::Request::Unsubscribe {
+            filter: filter.to_owned(),
+        });
+    }
+
+    /// Reads the retained message of `topic` by subscribing to it, unless a read of that topic is
+    /// already in progress.
+    pub(super) fn read_retained(&self, topic: &str) {
+        let mut tracker = lock(&self.tracker);
+        if !tracker.can_start_read(topic) {
+            return;
+        }
+        let operation = tracker.recorder.invoke(Action::ReadRetained {
+            connection: self.connection_id,
+            topic: topic.to_owned(),
+        });
+        tracker.start_read(topic, operation);
+        let pending = PendingRequest::ReadRetained {
+            topic: topic.to_owned(),
+        };
+        self.submit(&mut tracker, pending, || raw::Request::Subscribe {
+            filter: topic.to_owned(),
+            qos: 1,
+        });
+    }
+
+    /// Passes a request to the driver. The tracker stays locked so that its queue has the same
+    /// order as the driver's.
+    fn submit(
+        &self,
+        tracker: &mut RequestTracker,
+        pending: PendingRequest,
+        request: impl Fn() -> raw::Request,
+    ) {
+        tracker.enqueue(pending);
+        let is_queued = match &self.sender {
+            RequestSender::Raw(requests) => requests.try_send(request()).is_ok(),
+            RequestSender::Rumqttc(requests) => match request() {
+                raw::Request::Publish { message, .. } => {
+                    let payload = payload::encode(&message.id);
+                    let level = to_qos(message.qos);
+                    requests.try_publish(message.topic, level, message.retain, payload)
+                }
+                raw::Request::Subscribe { filter, qos: level } => {
+                    requests.try_subscribe(filter, to_qos(level))
+                }
+                raw::Request::Unsubscribe { filter } => requests.try_unsubscribe(filter),
+                raw::Request::Disconnect => requests.try_disconnect(),
+            }
+            .is_ok(),
+        };
+        if !is_queued {
+            tracker.reject_last();
+        }
+    }
+
+    /// Sends DISCONNECT and waits briefly for the node to close the connection.
+    pub(super) async fn disconnect(mut self) {
+        let is_queued = {
+            let mut tracker = lock(&self.tracker);
+            if tracker.is_closed {
+                return;
+            }
+            tracker.is_closed = true;
+            let action = Action::Disconnect {
+                connection: self.connection_id,
+            };
+            let operation = tracker.recorder.invoke(action);
+            tracker.recorder.ok(operation, Response::Done);
+            match &self.sender {
+                RequestSender::Raw(requests) => requests.try_send(raw::Request::Disconnect).is_ok(),
+                RequestSender::Rumqttc(requests) => requests.try_disconnect().is_ok(),
+            }
+        };
+        if is_queued {
+            // The node closes the connection once it has read the DISCONNECT.
+            let closed = self
+                .state
+                .wait_for(|state| *state == ConnectionState::Closed);
+            let _ = timeout(Duration::from_secs(1), closed).await;
+        }
+        self.driver.abort();
+        lock(&self.tracker).close("the client disconnected");
+    }
+
+    /// Drops the connection without sending DISCONNECT.
+    pub(super) fn abort(self) {
+        let mut tracker = lock(&self.tracker);
+        if !tracker.is_closed {
+            tracker.is_closed = true;
+            let action = Action::Abort {
+                connection: self.connection_id,
+            };
+            let operation = tracker.recorder.invoke(action);
+            tracker.recorder.ok(operation, Response::Done);
+        }
+        self.driver.abort();
+        tracker.close("the client aborted the connection");
+    }
+}

@@ -1,0 +1,64 @@
+//! Connection driver for clean sessions, built on rumqttc's event loop so that the broker is tested
+//! against an independent MQTT client.
+
+use std::time::Duration;
+
+use rumqttc::Outgoing;
+use rumqttc::v5::mqttbytes::v5::{LastWill, Packet};
+use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
+use tokio::task::JoinHandle;
+
+use super::connection::{ConnectOptions, lock, to_qos};
+use super::payload;
+use super::raw::StateReporter;
+
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+const REQUEST_QUEUE_CAPACITY: usize = 500;
+/// Kept low because rumqttc preallocates a slot for every usable packet ID.
+const MAX_IN_FLIGHT: u16 = 1_000;
+
+/// Spawns the driver task. Returns a client for sending requests, and the task's handle.
+pub(super) fn start(
+    connect: ConnectOptions,
+    reporter: StateReporter,
+) -> (AsyncClient, JoinHandle<()>) {
+    let host = connect.address.ip().to_string();
+    let mut options = MqttOptions::new(connect.client_id, host, connect.address.port());
+    options
+        .set_keep_alive(KEEP_ALIVE)
+        .set_outgoing_inflight_upper_limit(MAX_IN_FLIGHT)
+        .set_clean_start(true);
+    if let Some(will) = connect.will {
+        let payload = payload::encode(&will.id);
+        let will = LastWill::new(will.topic, payload, to_qos(will.qos), will.retain, None);
+        options.set_last_will(will);
+    }
+    let (client, event_loop) = AsyncClient::new(options, REQUEST_QUEUE_CAPACITY);
+    let driver = tokio::spawn(drive(event_loop, client.clone(), reporter));
+    (client, driver)
+}
+
+async fn drive(mut event_loop: EventLoop, client: AsyncClient, mut reporter: StateReporter) {
+    loop {
+        match event_loop.poll().await {
+            Ok(Event::Incoming(Packet::ConnAck(connack))) => {
+                reporter.connected(connack.session_present);
+            }
+            Ok(Event::Incoming(packet)) => {
+                let mut tracker = lock(&reporter.tracker);
+                if let Some(filter) = tracker.handle_packet(&packet) {
+                    tracker.enqueue(super::tracker::PendingRequest::ReadCleanup);
+                    if client.try_unsubscribe(filter).is_err() {
+                        tracker.reject_last();
+                    }
+                }
+            }
+            Ok(Event::Outgoing(
+                Outgoing::Publish(id) | Outgoing::Subscribe(id) | Outgoing::Unsubscribe(id),
+            )) => lock(&reporter.tracker).mark_sent(id),
+            Ok(Event::Outgoing(_)) => {}
+            // Stop here, because polling again would reconnect.
+            Err(error) => return reporter.closed(&error.to_string()),
+        }
+    }
+}

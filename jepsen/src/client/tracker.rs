@@ -1,0 +1,258 @@
+//! Tracks the pending requests of one MQTT connection and records their outcomes in the history.
+//!
+//! As in Jepsen, an operation completes with `ok` (it took effect), `fail` (it did not) or `info`
+//! (the outcome is unknown).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_checkers::history::{Event, ReceivedMessage, Response};
+use rumqttc::v5::mqttbytes::v5::{
+    Packet, PubAckReason, PubRecReason, Publish, SubscribeReasonCode, UnsubAckReason,
+};
+
+use super::payload;
+use crate::recorder::Recorder;
+
+pub(super) struct RequestTracker {
+    pub(super) recorder: Recorder,
+    connection_id: u32,
+    /// Requests passed to the connection's driver task but not yet sent, in sending order.
+    queued: VecDeque<PendingRequest>,
+    /// Requests sent and awaiting acknowledgement, by packet ID.
+    in_flight: BTreeMap<u16, PendingRequest>,
+    /// Operation IDs of the reads that are waiting for a retained message, by topic.
+    reads: BTreeMap<String, u64>,
+    /// Whether the connection ended while a SUBSCRIBE was unacknowledged.
+    has_lost_subscribe: bool,
+    /// Set once the end of the connection is accounted for in the history, so that `close` does not
+    /// record it as lost.
+    pub(super) is_closed: bool,
+}
+
+/// A request that has not completed. `operation` is its ID in the history.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum PendingRequest {
+    Publish {
+        operation: u64,
+        qos: u8,
+    },
+    Subscribe {
+        operation: u64,
+    },
+    Unsubscribe {
+        operation: u64,
+    },
+    /// A SUBSCRIBE that reads a retained message. It completes when the message arrives.
+    ReadRetained {
+        topic: String,
+    },
+    /// The UNSUBSCRIBE that follows a retained read. It is not recorded in the history.
+    ReadCleanup,
+}
+
+impl RequestTracker {
+    pub(super) const fn new(recorder: Recorder, connection_id: u32) -> Self {
+        Self {
+            recorder,
+            connection_id,
+            queued: VecDeque::new(),
+            in_flight: BTreeMap::new(),
+            reads: BTreeMap::new(),
+            has_lost_subscribe: false,
+            is_closed: false,
+        }
+    }
+
+    pub(super) fn enqueue(&mut self, request: PendingRequest) {
+        self.queued.push_back(request);
+    }
+
+    /// Queues a request that will be sent ahead of all others.
+    pub(super) fn enqueue_front(&mut self, request: PendingRequest) {
+        self.queued.push_front(request);
+    }
+
+    /// Fails the most recently queued request, which the driver did not accept.
+    pub(super) fn reject_last(&mut self) {
+        if let Some(
+            PendingRequest::Publish { operation, .. }
+            | PendingRequest::Subscribe { operation }
+            | PendingRequest::Unsubscribe { operation },
+        ) = self.queued.pop_back()
+        {
+            self.recorder.fail(
+                operation,
+                "the connection's request queue is full or closed",
+            );
+        }
+    }
+
+    /// Whether no read of `topic` is in progress.
+    pub(super) fn can_start_read(&self, topic: &str) -> bool {
+        !self.reads.contains_key(topic)
+    }
+
+    pub(super) fn reads_complete(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    pub(super) fn start_read(&mut self, topic: &str, operation: u64) {
+        self.reads.insert(topic.to_owned(), operation);
+    }
+
+    /// Whether no request is pending and no SUBSCRIBE was lost. Pending publishes are ignored
+    /// unless `include_publishes` is set.
+    pub(super) fn is_idle(&self, include_publishes: bool) -> bool {
+        let mut pending = self.queued.iter().chain(self.in_flight.values());
+        let is_ignored =
+            |request| !include_publishes && matches!(request, &PendingRequest::Publish { .. });
+        !self.has_lost_subscribe && pending.all(is_ignored)
+    }
+
+    /// The number of queued and in-flight requests.
+    pub(super) fn pending_count(&self) -> usize {
+        self.queued.len() + self.in_flight.len()
+    }
+
+    /// Marks the oldest queued request as sent. A QoS 0 publish completes immediately.
+    pub(super) fn mark_sent(&mut self, packet_id: u16) {
+        match self.queued.pop_front() {
+            Some(PendingRequest::Publish { operation, qos: 0 }) => {
+                self.recorder.ok(operation, Response::Done);
+            }
+            Some(request) => {
+                self.in_flight.insert(packet_id, request);
+            }
+            None => {}
+        }
+    }
+
+    /// Stops tracking the oldest queued request, because the caller tracks its acknowledgement.
+    pub(super) fn untrack_oldest(&mut self) {
+        self.queued.pop_front();
+    }
+
+    pub(super) const fn connection_id(&self) -> u32 {
+        self.connection_id
+    }
+
+    /// Handles an incoming packet. If it completes a retained read, returns the filter that the
+    /// caller must unsubscribe from.
+    pub(super) fn handle_packet(&mut self, packet: &Packet) -> Option<String> {
+        match packet {
+            Packet::Publish(publish) => return self.handle_publish(publish),
+            Packet::PubAck(ack) => {
+                let is_accepted = matches!(
+                    ack.reason,
+                    PubAckReason::Success | PubAckReason::NoMatchingSubscribers
+                );
+                match ack.reason {
+                    PubAckReason::QuotaExceeded => self.fail_quota_exceeded(ack.pkid),
+                    _ => self.complete(ack.pkid, is_accepted, &ack.reason),
+                }
+            }
+            Packet::PubRec(ack) => {
+                let is_accepted = matches!(
+                    ack.reason,
+                    PubRecReason::Success | PubRecReason::NoMatchingSubscribers
+                );
+                match ack.reason {
+                    PubRecReason::QuotaExceeded => self.fail_quota_exceeded(ack.pkid),
+                    _ => self.complete(ack.pkid, is_accepted, &ack.reason),
+                }
+            }
+            Packet::SubAck(ack) => {
+                let is_granted = |code| matches!(code, &SubscribeReasonCode::Success(_));
+                let is_granted = ack.return_codes.iter().all(is_granted);
+                self.complete(ack.pkid, is_granted, &ack.return_codes);
+            }
+            Packet::UnsubAck(ack) => {
+                let is_success = |reason| {
+                    matches!(
+                        reason,
+                        &UnsubAckReason::Success | &UnsubAckReason::NoSubscriptionExisted
+                    )
+                };
+                let is_success = ack.reasons.iter().all(is_success);
+                self.complete(ack.pkid, is_success, &ack.reasons);
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// Records a publish rejected with Quota Exceeded, which definitely had no effect.
+    fn fail_quota_exceeded(&mut self, packet_id: u16) {
+        if let Some(PendingRequest::Publish { operation, .. }) = self.in_flight.remove(&packet_id) {
+            self.recorder.fail(operation, "quota exceeded");
+        }
+    }
+
+    fn complete(&mut self, packet_id: u16, is_success: bool, reason: &dyn std::fmt::Debug) {
+        match self.in_flight.remove(&packet_id) {
+            Some(
+                PendingRequest::Publish { operation, .. }
+                | PendingRequest::Subscribe { operation }
+                | PendingRequest::Unsubscribe { operation },
+            ) => match is_success {
+                true => self.recorder.ok(operation, Response::Done),
+                // The node may have timed out on a request that still takes effect later.
+                false => self.recorder.info(operation, format!("{reason:?}")),
+            },
+            Some(PendingRequest::ReadRetained { topic }) if !is_success => {
+                if let Some(operation) = self.reads.remove(&topic) {
+                    self.recorder.info(operation, format!("{reason:?}"));
+                }
+            }
+            Some(PendingRequest::ReadRetained { .. } | PendingRequest::ReadCleanup) | None => {}
+        }
+    }
+
+    fn handle_publish(&mut self, publish: &Publish) -> Option<String> {
+        let topic = String::from_utf8_lossy(&publish.topic).into_owned();
+        let message_id = payload::decode(&publish.payload);
+        self.recorder.record(Event::Received(ReceivedMessage {
+            connection: self.connection_id,
+            id: message_id.clone(),
+            topic: topic.clone(),
+            qos: publish.qos as u8,
+            retain: publish.retain,
+            duplicate: publish.dup,
+        }));
+        let operation = self.reads.remove(&topic)?;
+        match publish.retain {
+            true => self
+                .recorder
+                .ok(operation, Response::Retained { message_id }),
+            // A live message, not a retained one: it reveals nothing about the retained value.
+            false => self.recorder.ok(operation, Response::Done),
+        }
+        Some(topic)
+    }
+
+    /// Records all pending operations as indeterminate, and the connection as lost unless
+    /// `is_closed` is already set.
+    pub(super) fn close(&mut self, reason: &str) {
+        let queued = std::mem::take(&mut self.queued).into_iter();
+        let in_flight = std::mem::take(&mut self.in_flight).into_values();
+        for request in queued.chain(in_flight) {
+            self.has_lost_subscribe |= matches!(request, PendingRequest::Subscribe { .. });
+            if let PendingRequest::Publish { operation, .. }
+            | PendingRequest::Subscribe { operation }
+            | PendingRequest::Unsubscribe { operation } = request
+            {
+                self.recorder.info(operation, reason);
+            }
+        }
+        for (_, operation) in std::mem::take(&mut self.reads) {
+            self.recorder.info(operation, reason);
+        }
+        if !self.is_closed {
+            self.is_closed = true;
+            self.recorder.record(Event::ConnectionLost {
+                connection: self.connection_id,
+                reason: reason.to_owned(),
+            });
+        }
+    }
+}

@@ -1,0 +1,361 @@
+//! The life cycle of one fault: inject it, confirm that it took effect, and heal it. Each stage is
+//! recorded in the history; a fault that is never confirmed makes the run inconclusive.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Context;
+use quorate_checkers::history::{Event, FaultEffect, FaultStage};
+use rustix::process::Signal;
+use tokio::time::sleep;
+
+use super::impact::{self, Members};
+use super::{DiskFault, FaultKind, PlannedFault, Target, links};
+use crate::cluster::{Cluster, LinkFaults, Node, PacketCounts, Role};
+use crate::recorder::Recorder;
+
+/// A fault that disables the leader for longer than this must result in a new leader.
+const MAX_ELECTION_MS: u64 = 4_000;
+/// A clock fault is confirmed if the node's log timestamps are within this margin of the requested
+/// skew.
+const CLOCK_TOLERANCE_S: i64 = 30;
+
+/// Evidence for a core that detected its full disk in time. It keeps running and, if it is the
+/// leader, keeps its leadership.
+const DISK_FULL_EVIDENCE: &str = "the node rejects new messages";
+
+pub(crate) struct ActiveFault {
+    /// Shown in the console output and the report.
+    pub(crate) description: String,
+    id: u32,
+    kind: FaultKind,
+    /// Node indices of the fault's targets, in the same order.
+    nodes: Vec<usize>,
+    /// Counter values from before the fault, as a baseline for evidence.
+    packets_before: PacketCounts,
+    disk_faults_before: u64,
+    /// Node index and term of the leader, if the fault must cause an election.
+    leader_to_depose: Option<(usize, u64)>,
+    recorder: Recorder,
+    /// The observed effect of the fault, once there is one.
+    evidence: Option<String>,
+    is_confirmed: bool,
+    is_healed: bool,
+}
+
+impl ActiveFault {
+    /// Resolves the fault's targets, records it in the history and applies it.
+    pub(crate) async fn inject(
+        id: u32,
+        fault: &PlannedFault,
+        cluster: &mut Cluster,
+        recorder: &Recorder,
+    ) -> anyhow::Result<Self> {
+        let targets = fault.kind.targets();
+        let leader = match targets.contains(&Target::Leader) {
+            true => await_leader(cluster).await,
+            false => None,
+        };
+        let mut seen = BTreeSet::new();
+        let nodes = targets.iter().map(|target| match target {
+            Target::Leader => leader.map_or(0, |(leader, _)| leader),
+            Target::Core(index) => cluster.members_with_role(Role::Core)[*index as usize],
+            Target::Replicant(index) => cluster.members_with_role(Role::Replicant)[*index as usize],
+        });
+        let nodes = nodes.filter(|node| seen.insert(*node)).collect();
+        let mut active = Self {
+            description: String::new(),
+            id,
+            kind: fault.kind.clone(),
+            nodes,
+            packets_before: cluster.network.packet_counts()?,
+            disk_faults_before: 0,
+            leader_to_depose: None,
+            recorder: recorder.clone(),
+            evidence: None,
+            is_confirmed: false,
+            is_healed: false,
+        };
+        if let FaultKind::Packet(faults) = &mut active.kind {
+            *faults = cluster.network.supported_faults(*faults);
+        }
+        active.description = active.describe(cluster);
+        let (affected, effect) = active.impact(cluster);
+        let expects_election = targets.contains(&Target::Leader)
+            && fault.kind.deposes_leader()
+            && fault.end_ms - fault.start_ms > MAX_ELECTION_MS
+            // No new leader can be elected if every node is affected.
+            && affected.len() < cluster.members().len();
+        // If there was no leader, the fault missed its target. No term exceeds this sentinel, so
+        // the fault is never confirmed.
+        let leader = leader.unwrap_or((usize::MAX, u64::MAX));
+        active.leader_to_depose = expects_election.then_some(leader);
+        active.record_stage(FaultStage::Injected {
+            description: active.description.clone(),
+            nodes: affected,
+            effect,
+        });
+        active.apply(cluster).await?;
+        Ok(active)
+    }
+
+    fn record_stage(&self, stage: FaultStage) {
+        let fault_id = self.id;
+        self.recorder.record(Event::Fault { fault_id, stage });
+    }
+
+    /// Returns the names of the affected nodes and the effect on them.
+    fn impact(&self, cluster: &Cluster) -> (Vec<String>, FaultEffect) {
+        let members = Members {
+            cores: cluster.members_with_role(Role::Core),
+            all: cluster.members(),
+        };
+        let (affected, effect) = impact::affected_nodes(&self.kind, &self.nodes, &members);
+        let names = affected
+            .iter()
+            .map(|node| cluster.nodes[*node].name.clone());
+        (names.collect(), effect)
+    }
+
+    fn describe(&self, cluster: &Cluster) -> String {
+        let names = |nodes: &[usize]| {
+            let names = nodes.iter().map(|node| cluster.nodes[*node].name.as_str());
+            names.collect::<Vec<_>>().join(", ")
+        };
+        let targets = names(&self.nodes);
+        match &self.kind {
+            FaultKind::Partition(_) => format!("{targets} partitioned from the other nodes"),
+            FaultKind::DropInbound(_) => format!("all packets to {targets} dropped"),
+            FaultKind::DropOutbound(_) => format!("all packets from {targets} dropped"),
+            FaultKind::Bridge { .. } => {
+                let (bridge, side) = self.nodes.split_at(1);
+                let (bridge, side) = (names(bridge), names(side));
+                format!("{side} partitioned from the other nodes, with {bridge} as a bridge")
+            }
+            FaultKind::Packet(LinkFaults {
+                loss_permille,
+                duplicate_permille,
+                delay_ms,
+                jitter_ms,
+                ..
+            }) => format!(
+                "{} % of packets dropped, {} % duplicated, delay {delay_ms} to {} ms",
+                *loss_permille as f64 / 10.0,
+                *duplicate_permille as f64 / 10.0,
+                delay_ms + jitter_ms
+            ),
+            FaultKind::Kill(_) => format!("{targets} killed"),
+            FaultKind::Restart(_) => format!("{targets} stopped"),
+            FaultKind::Pause(_) => format!("{targets} paused"),
+            FaultKind::Clock { offset_s, .. } => {
+                format!("clock of {targets} skewed by {offset_s} s")
+            }
+            FaultKind::Disk { mode, .. } => match mode {
+                DiskFault::Slow { ms } => format!("disk of {targets} delays syncs by {ms} ms"),
+                DiskFault::IoErrors => format!("disk of {targets} returns I/O errors"),
+                // The checkers recognise this fault by the suffix "is full".
+                DiskFault::Full => format!("disk of {targets} is full"),
+                DiskFault::PowerLoss => format!("{targets} loses power"),
+            },
+            FaultKind::AddCore => "an extra core joins".to_owned(),
+            FaultKind::ReplaceReplicant(_) => format!("{targets} removed and wiped"),
+        }
+    }
+
+    async fn apply(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let faulty_links = links::faulty_links(&self.kind, &self.nodes, cluster.nodes.len());
+        if !faulty_links.is_empty() {
+            cluster.network.set_faults(&faulty_links)?;
+        }
+        if self.kind == FaultKind::AddCore {
+            let result = cluster.add_spare_core().await;
+            self.record_admin_command("adding a core", result);
+        }
+        for index in self.nodes.clone() {
+            let node = &mut cluster.nodes[index];
+            match &self.kind {
+                FaultKind::Kill(_) => node.kill().await?,
+                FaultKind::Pause(_) => node.signal(Signal::STOP)?,
+                FaultKind::Restart(_) => node.stop().await,
+                FaultKind::Clock { offset_s, .. } => {
+                    node.machine.set_clock_offset(offset_s * 1_000)?;
+                }
+                FaultKind::ReplaceReplicant(_) => {
+                    let result = cluster.remove_replicant(index).await;
+                    self.record_admin_command("removing a replicant", result);
+                }
+                FaultKind::Disk { mode, .. } => {
+                    let machine = &mut node.machine;
+                    self.disk_faults_before = machine.injected_disk_faults();
+                    match mode {
+                        DiskFault::Slow { ms } => {
+                            machine.set_disk_fault(&format!("slow {ms}"), false)?;
+                        }
+                        DiskFault::IoErrors => machine.set_disk_fault("eio", true)?,
+                        DiskFault::Full => machine.set_disk_full(true)?,
+                        DiskFault::PowerLoss => {
+                            machine.cut_power()?;
+                            node.kill().await?;
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn record_admin_command(&self, description: &str, result: anyhow::Result<()>) {
+        let error_message = result.err().map(|error| format!("{error:#}"));
+        let description = description.to_owned();
+        self.recorder.record(Event::AdminCommand {
+            description,
+            error: error_message,
+        });
+    }
+
+    /// Records the fault as confirmed, once, as soon as there is evidence of its effect. If it must
+    /// cause an election, also waits for the new leader, which may appear only after healing.
+    pub(crate) async fn try_confirm(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+        if self.is_confirmed {
+            return Ok(());
+        }
+        if self.evidence.is_none() && !self.is_healed {
+            self.evidence = self.find_evidence(cluster).await?;
+        }
+        let Some(mut evidence) = self.evidence.clone() else {
+            return Ok(());
+        };
+        let can_depose = evidence != DISK_FULL_EVIDENCE;
+        if let Some((old_leader, term)) = self.leader_to_depose.filter(|_| can_depose) {
+            let is_new_leader =
+                |&(leader, new_term): &(usize, u64)| leader != old_leader && new_term > term;
+            let Some((leader, new_term)) = cluster.leader().await.filter(is_new_leader) else {
+                return Ok(());
+            };
+            let name = &cluster.nodes[leader].name;
+            evidence +=
+                &format!("; {name} became leader in term {new_term} (previous term {term})");
+        }
+        self.is_confirmed = true;
+        self.record_stage(FaultStage::Confirmed { evidence });
+        Ok(())
+    }
+
+    async fn find_evidence(&self, cluster: &Cluster) -> anyhow::Result<Option<String>> {
+        let mut nodes = self.nodes.iter().map(|node| &cluster.nodes[*node]);
+        let evidence_if =
+            |condition: bool, description: &str| condition.then(|| description.to_owned());
+        Ok(match self.kind {
+            FaultKind::Kill(_)
+            | FaultKind::Restart(_)
+            | FaultKind::Disk {
+                mode: DiskFault::IoErrors | DiskFault::PowerLoss,
+                ..
+            } => evidence_if(nodes.all(|node| !node.is_up()), "the process exited"),
+            // The core either exits or detects the full disk in time and rejects new messages.
+            FaultKind::Disk {
+                mode: DiskFault::Full,
+                ..
+            } => match nodes.clone().all(|node| !node.is_up()) {
+                true => Some("the process exited".to_owned()),
+                false => evidence_if(nodes.all(Node::reports_disk_full), DISK_FULL_EVIDENCE),
+            },
+            FaultKind::Pause(_) => {
+                evidence_if(nodes.all(Node::is_paused), "the process is suspended")
+            }
+            FaultKind::Disk { .. } => {
+                let total: u64 = nodes.map(|node| node.machine.injected_disk_faults()).sum();
+                let delayed_syncs = total - self.disk_faults_before;
+                (delayed_syncs > 0).then(|| format!("{delayed_syncs} syncs were delayed"))
+            }
+            FaultKind::Clock { offset_s, .. } => nodes.next().and_then(|node| {
+                let observed_s = node.clock_offset_secs()?;
+                let is_skewed = (observed_s - offset_s).abs() < CLOCK_TOLERANCE_S;
+                is_skewed.then(|| format!("log timestamps are offset by {observed_s} s"))
+            }),
+            FaultKind::AddCore => evidence_if(
+                cluster.is_spare_core_voter().await,
+                "the new core is a voter",
+            ),
+            FaultKind::ReplaceReplicant(_) => {
+                let node = nodes.next().map(|node| node.full_name.as_str());
+                let is_member = cluster.has_member(node.unwrap_or_default()).await;
+                evidence_if(is_member == Some(false), "the node is no longer a member")
+            }
+            FaultKind::Packet(_) => {
+                let now = cluster.network.packet_counts()?;
+                let before = &self.packets_before;
+                let (forwarded, dropped) = (
+                    now.forwarded - before.forwarded,
+                    now.dropped - before.dropped,
+                );
+                let (delayed, duplicated) = (
+                    now.delayed - before.delayed,
+                    now.duplicated - before.duplicated,
+                );
+                (forwarded > 100 && dropped > 0).then(|| {
+                    format!(
+                        "{forwarded} packets forwarded ({delayed} delayed, {duplicated} duplicated), \
+                         {dropped} dropped"
+                    )
+                })
+            }
+            FaultKind::Partition(_)
+            | FaultKind::DropInbound(_)
+            | FaultKind::DropOutbound(_)
+            | FaultKind::Bridge { .. } => {
+                let dropped =
+                    cluster.network.packet_counts()?.dropped - self.packets_before.dropped;
+                (dropped > 0).then(|| format!("{dropped} packets dropped"))
+            }
+        })
+    }
+
+    /// Reverts the fault and restarts any target that is down.
+    pub(crate) async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        self.try_confirm(cluster).await?;
+        self.is_healed = true;
+        cluster.network.set_faults(&[])?;
+        if self.kind == FaultKind::AddCore {
+            let result = cluster.remove_spare_core().await;
+            self.record_admin_command("removing a core", result);
+        }
+        for index in &self.nodes {
+            let node = &mut cluster.nodes[*index];
+            match self.kind {
+                FaultKind::Pause(_) => node
+                    .signal(Signal::CONT)
+                    .context("cannot resume a paused node")?,
+                FaultKind::Clock { .. } => node.machine.set_clock_offset(0)?,
+                FaultKind::Disk {
+                    mode: DiskFault::PowerLoss,
+                    ..
+                } => node.machine.restore_power()?,
+                FaultKind::Disk {
+                    mode: DiskFault::Full,
+                    ..
+                } => node.machine.set_disk_full(false)?,
+                FaultKind::Disk { .. } => node.machine.set_disk_fault("none", false)?,
+                _ => {}
+            }
+            if !node.is_up() {
+                node.start()?;
+            }
+        }
+        self.record_stage(FaultStage::Healed);
+        Ok(())
+    }
+}
+
+/// Polls for about five seconds until there is a leader, and returns its node index and term.
+async fn await_leader(cluster: &Cluster) -> Option<(usize, u64)> {
+    for _ in 0..20 {
+        let leader = cluster.leader().await;
+        if leader.is_some() {
+            return leader;
+        }
+        sleep(Duration::from_millis(250)).await;
+    }
+    None
+}

@@ -1,0 +1,94 @@
+//! Computes which nodes a fault affects, and how. The checkers use this to decide which anomalies
+//! the fault excuses.
+
+use quorate_checkers::history::FaultEffect;
+
+use super::{DiskFault, FaultKind};
+
+/// The cluster's members, as node indices.
+pub(super) struct Members {
+    pub(super) cores: Vec<usize>,
+    pub(super) all: Vec<usize>,
+}
+
+/// Returns the nodes affected by a fault of this `kind` on `targets`, and its effect on them.
+pub(super) fn affected_nodes(
+    kind: &FaultKind,
+    targets: &[usize],
+    members: &Members,
+) -> (Vec<usize>, FaultEffect) {
+    let (affected, effect) = match kind {
+        FaultKind::Partition(_) => (minority_side(targets, members), FaultEffect::Unreachable),
+        FaultKind::DropInbound(_) | FaultKind::DropOutbound(_) | FaultKind::Pause(_) => {
+            (targets.to_vec(), FaultEffect::Unreachable)
+        }
+        FaultKind::Kill(_) | FaultKind::Restart(_) | FaultKind::ReplaceReplicant(_) => {
+            (targets.to_vec(), FaultEffect::Crash)
+        }
+        FaultKind::Disk { mode, .. } => match mode {
+            DiskFault::Slow { .. } => (members.all.clone(), FaultEffect::Delay),
+            _ => (targets.to_vec(), FaultEffect::Crash),
+        },
+        FaultKind::Bridge { .. } | FaultKind::Packet(_) => {
+            (members.all.clone(), FaultEffect::Delay)
+        }
+        FaultKind::Clock { .. } | FaultKind::AddCore => (Vec::new(), FaultEffect::None),
+    };
+    let healthy_cores = members.cores.iter().filter(|core| !affected.contains(core));
+    let takes_nodes_down = matches!(effect, FaultEffect::Unreachable | FaultEffect::Crash);
+    if takes_nodes_down && 2 * healthy_cores.count() <= members.cores.len() {
+        // Without a quorum of cores there is no leader, so every node is affected.
+        return (members.all.clone(), FaultEffect::Unreachable);
+    }
+    (affected, effect)
+}
+
+/// Returns the side of a partition that lacks a majority of the cores, or `side` if both do.
+fn minority_side(side: &[usize], members: &Members) -> Vec<usize> {
+    let cores_in_side = members
+        .cores
+        .iter()
+        .filter(|core| side.contains(core))
+        .count();
+    if 2 * cores_in_side <= members.cores.len() {
+        return side.to_vec();
+    }
+    let others = members.all.iter().filter(|node| !side.contains(node));
+    others.copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_without_a_quorum_are_affected() {
+        let members = Members {
+            cores: vec![0, 1, 2],
+            all: vec![0, 1, 2, 3, 4],
+        };
+        let partition = FaultKind::Partition(Vec::new());
+        for (side, expected) in [
+            (&[0][..], &[0][..]),
+            (&[0, 3], &[0, 3]),
+            (&[0, 1, 3], &[2, 4]),
+            (&[0, 1, 2], &[3, 4]),
+            (&[3], &[3]),
+        ] {
+            let (affected, effect) = affected_nodes(&partition, side, &members);
+            assert_eq!(
+                (&affected[..], effect),
+                (expected, FaultEffect::Unreachable)
+            );
+        }
+        let kill = FaultKind::Kill(Vec::new());
+        assert_eq!(
+            affected_nodes(&kill, &[0, 3], &members),
+            (vec![0, 3], FaultEffect::Crash)
+        );
+        assert_eq!(
+            affected_nodes(&kill, &[0, 1], &members),
+            (members.all.clone(), FaultEffect::Unreachable)
+        );
+    }
+}

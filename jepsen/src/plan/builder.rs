@@ -1,0 +1,119 @@
+//! The builder with which workloads generate client scripts. All randomness derives from the run's
+//! seed.
+
+use quorate_checkers::rng::Rng;
+
+use super::{Op, Script, Settings, Step, Subscription};
+
+/// No steps are scheduled at the very start of the load, while all clients connect.
+const WARM_UP_MS: u64 = 500;
+
+/// Connect timeouts vary so that some clients give up during a leader election and others wait it
+/// out.
+const MIN_CONNECT_TIMEOUT_MS: u64 = 500;
+const MAX_CONNECT_TIMEOUT_MS: u64 = 5_000;
+
+pub(crate) struct ScriptBuilder<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) rng: Rng,
+    /// The number of clients available to each workload.
+    pub(crate) clients: u32,
+    /// Target steps per second for each workload, summed over its clients.
+    pub(crate) rate: u32,
+    scripts: Vec<Script>,
+}
+
+impl<'a> ScriptBuilder<'a> {
+    pub(super) fn new(settings: &'a Settings) -> Self {
+        Self {
+            settings,
+            rng: Rng::derive(settings.seed, &[1]),
+            clients: settings.clients,
+            rate: settings.rate,
+            scripts: Vec::new(),
+        }
+    }
+
+    /// Adds a client named after `role` on a random replicant. Its script has no steps yet.
+    pub(crate) fn add_client(&mut self, role: &str) -> &mut Script {
+        let number = self.scripts.len() + 1;
+        let replicant = self.rng.below(u64::from(self.settings.replicants)) as u32;
+        let connect_timeout_ms = self
+            .rng
+            .between(MIN_CONNECT_TIMEOUT_MS, MAX_CONNECT_TIMEOUT_MS);
+        self.scripts.push(Script {
+            client_id: format!("{role}{number}"),
+            replicant,
+            connect_timeout_ms,
+            subscriptions: Vec::new(),
+            is_persistent: false,
+            has_will: false,
+            steps: Vec::new(),
+        });
+        let last = self.scripts.last_mut();
+        last.unwrap_or_else(|| unreachable!("a script was just pushed"))
+    }
+
+    /// Schedules operations for the most recently added client at random times throughout the load,
+    /// `per_second` times a second on average.
+    pub(crate) fn add_steps(&mut self, per_second: f64, mut next_op: impl FnMut(&mut Rng) -> Op) {
+        let Some(script) = self.scripts.last_mut() else {
+            return;
+        };
+        let mut rng = self.rng.fork();
+        let mean_interval_ms = (1_000.0 / per_second.max(0.001)) as u64;
+        let mut at_ms = WARM_UP_MS;
+        let end_ms = self.settings.time * 1_000;
+        loop {
+            at_ms += rng.below(2 * mean_interval_ms + 2);
+            if at_ms >= end_ms {
+                break;
+            }
+            let mut op = next_op(&mut rng);
+            if let Op::Disconnect { offline_ms, .. } = &mut op {
+                // Reconnect by the end of the load, because the final checks compare the connected
+                // clients.
+                *offline_ms = end_ms.saturating_sub(at_ms).min(*offline_ms);
+            }
+            script.steps.push(Step { at_ms, op });
+        }
+    }
+
+    /// Like [`ScriptBuilder::add_steps`], but groups the operations into bursts of `burst_size`
+    /// identical ones.
+    pub(crate) fn add_bursts(
+        &mut self,
+        per_second: f64,
+        burst_size: usize,
+        mut next_op: impl FnMut(&mut Rng) -> Op,
+    ) {
+        let existing_steps = self.scripts.last().map_or(0, |script| script.steps.len());
+        self.add_steps(per_second / burst_size as f64, &mut next_op);
+        if let Some(script) = self.scripts.last_mut() {
+            let steps = script.steps.split_off(existing_steps).into_iter();
+            let steps = steps.flat_map(|step| std::iter::repeat_n(step, burst_size));
+            script.steps.extend(steps);
+        }
+    }
+
+    /// Returns `percent` per cent of the workload's clients, but at least `min`.
+    pub(crate) fn client_share(&self, percent: u32, min: u32) -> u32 {
+        (self.clients * percent / 100).max(min)
+    }
+
+    pub(super) fn finish(mut self) -> Vec<Script> {
+        for script in &mut self.scripts {
+            script.steps.sort_by_key(|step| step.at_ms);
+        }
+        self.scripts
+    }
+}
+
+impl Script {
+    /// Adds a subscription that the client makes at the start of every session.
+    pub(crate) fn subscribe(&mut self, filter: impl Into<String>, qos: u8) -> &mut Self {
+        let filter = filter.into();
+        self.subscriptions.push(Subscription { filter, qos });
+        self
+    }
+}

@@ -1,0 +1,378 @@
+//! The bootstrap protocol: how cores that start for the first time form exactly one cluster.
+//!
+//! Each core repeatedly probes all discovered addresses and passes the results to
+//! `BootstrapState::step`. With N = `cluster.bootstrap_expect`:
+//!
+//! ```text
+//! every discovered core responds, there are at least N, and the set has settled
+//!   `- the one with the lowest name becomes the founder and promises itself
+//!        `- it asks the next lowest for the same promise
+//!             `- with N promises it forms the cluster; the others see it and join
+//! ```
+//!
+//! A node holds one durable promise at a time and releases it only after its founder has. With
+//! fewer than 2N nodes, two founders can therefore never both collect N promises, whatever the
+//! network does. The settle time is for larger sets: it lets the nodes discover each other first.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::node_name::NodeName;
+use crate::cluster::probe::{BootstrapPromise, ProbeResponse};
+use crate::ids::{ClusterId, NodeId};
+use crate::mutant::{ActiveMutant, Mutant};
+use crate::timing::Timing;
+
+/// One node's bootstrap state machine.
+#[derive(Clone, Debug)]
+pub struct BootstrapState {
+    node: NodeId,
+    name: NodeName,
+    /// The number of cores needed to form a cluster. `None` if this node only joins existing
+    /// clusters.
+    expected_cores: Option<u16>,
+    /// The set of responding cores, and the time (ms) since which it has been unchanged. `None`
+    /// while any address is unresponsive.
+    stable_set: Option<(u64, BTreeSet<NodeId>)>,
+    settle_ms: u64,
+    mutant: ActiveMutant,
+}
+
+/// The result of probing every discovered address once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProbeRound {
+    /// This node's own promise when the round started.
+    pub promise_at_start: Option<BootstrapPromise>,
+    pub responses: Vec<ProbeResponse>,
+    /// One message per unresponsive address that may belong to a core, with the cause.
+    pub failures: Vec<String>,
+}
+
+/// What the node should do next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootstrapAction {
+    Wait(WaitReason),
+    Join(ClusterId),
+    /// Become the founder by making a promise to itself, if it still holds none.
+    Propose,
+    /// Ask these nodes for the promise that this node, the founder, has made.
+    RequestPromises(Vec<NodeId>),
+    /// Discard this node's promise, which is no longer valid.
+    ReleasePromise,
+    /// Form the cluster: enough promises have been collected.
+    Form,
+}
+
+/// Why bootstrap cannot proceed yet. The messages are shown to operators.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WaitReason {
+    #[error(
+        "no existing cluster found yet; to form one, set cluster.bootstrap_expect on all cores, \
+or run `quorate node init` on one"
+    )]
+    NoCluster,
+    #[error("found {present} of {expected} cores")]
+    TooFewCores { present: usize, expected: u16 },
+    /// An address does not respond, and may belong to a core that already has a cluster.
+    #[error("{detail}")]
+    Unreachable { detail: String },
+    #[error("found all {present} cores; waiting in case more appear")]
+    Settling { present: usize },
+    #[error("waiting for {founder} to form the cluster")]
+    AwaitingFounder { founder: NodeName },
+    #[error("this node has promised to form a cluster with {founder}, which is not responding")]
+    FounderUnreachable { founder: NodeName },
+    #[error("{name} has promised to form a cluster with {founder}, which is not responding")]
+    PeerPromisedElsewhere { name: NodeName, founder: NodeName },
+    #[error(
+        "{name} is joining a cluster that this node has not found yet; if that cluster no longer \
+exists, run `quorate node leave` on {name}"
+    )]
+    PeerJoining { name: NodeName },
+    #[error("found two clusters with this name, {first} and {second}; stop one of them")]
+    TwoClusters { first: ClusterId, second: ClusterId },
+    #[error(
+        "{name} expects {theirs} cores but this node expects {ours}; \
+set cluster.bootstrap_expect to the same value on both"
+    )]
+    ExpectedCoresMismatch {
+        name: NodeName,
+        theirs: u16,
+        ours: u16,
+    },
+    #[error("two nodes are named {name}; give each a unique node.name")]
+    DuplicateName { name: NodeName },
+}
+
+impl WaitReason {
+    /// Whether an operator must intervene.
+    pub const fn needs_operator(&self) -> bool {
+        matches!(
+            self,
+            Self::TwoClusters { .. }
+                | Self::ExpectedCoresMismatch { .. }
+                | Self::DuplicateName { .. }
+        )
+    }
+}
+
+impl BootstrapState {
+    pub const fn new(
+        node: NodeId,
+        name: NodeName,
+        expected_cores: Option<u16>,
+        timing: &Timing,
+        mutant: ActiveMutant,
+    ) -> Self {
+        Self {
+            node,
+            name,
+            expected_cores,
+            stable_set: None,
+            settle_ms: timing.bootstrap_settle.as_millis() as u64,
+            mutant,
+        }
+    }
+
+    pub fn is_configured_for(&self, node: NodeId, expected_cores: Option<u16>) -> bool {
+        self.node == node && self.expected_cores == expected_cores
+    }
+
+    /// Decides the next action after a probe round. `promise` is the promise currently on this
+    /// node's disk.
+    pub fn step(
+        &mut self,
+        now_ms: u64,
+        promise: Option<&BootstrapPromise>,
+        round: &ProbeRound,
+    ) -> BootstrapAction {
+        let others = self.other_cores(&round.responses);
+        let present = self.record_present(now_ms, &others, &round.failures);
+        if let Some(action) = join_existing_cluster(&others) {
+            return action;
+        }
+        let Some(expected) = self.expected_cores else {
+            return BootstrapAction::Wait(WaitReason::NoCluster);
+        };
+        // This node's promise changed during the round, so the responses may predate it.
+        if promise != round.promise_at_start.as_ref() {
+            return BootstrapAction::Wait(WaitReason::AwaitingFounder {
+                founder: promise
+                    .map_or_else(|| self.name.clone(), |promise| promise.founder_name.clone()),
+            });
+        }
+        match promise {
+            Some(own) if own.founder == self.node => {
+                let all_responded = round.failures.is_empty();
+                self.step_as_founder(own, expected, &others, all_responded)
+            }
+            Some(promise) => step_as_supporter(promise, &others),
+            None => self.step_unpromised(now_ms, expected, &others, round, present),
+        }
+    }
+
+    /// The other cores, deduplicated by node ID. If a node responded at several addresses and its
+    /// state changed in between, keeps the most committed response (in a cluster, then promised).
+    fn other_cores<'a>(&self, responses: &'a [ProbeResponse]) -> Vec<&'a ProbeResponse> {
+        let mut others: Vec<&ProbeResponse> = responses
+            .iter()
+            .filter(|peer| peer.node != self.node && self.counts_as_core(peer))
+            .collect();
+        others.sort_by_key(|peer| (peer.node, peer.cluster.is_none(), peer.promise.is_none()));
+        others.dedup_by_key(|peer| peer.node);
+        others
+    }
+
+    fn counts_as_core(&self, response: &ProbeResponse) -> bool {
+        response.roles.is_core() || self.mutant.is(Mutant::ReplicantsCounted)
+    }
+
+    /// Updates `stable_set` and returns the number of responding cores, including this node.
+    fn record_present(
+        &mut self,
+        now_ms: u64,
+        others: &[&ProbeResponse],
+        failures: &[String],
+    ) -> usize {
+        let mut present: BTreeSet<NodeId> = others.iter().map(|peer| peer.node).collect();
+        present.insert(self.node);
+        let count = present.len();
+        if !failures.is_empty() {
+            self.stable_set = None;
+        } else if self
+            .stable_set
+            .as_ref()
+            .is_none_or(|(_, previous)| *previous != present)
+        {
+            self.stable_set = Some((now_ms, present));
+        }
+        count
+    }
+
+    fn has_settled(&self, now_ms: u64) -> bool {
+        if self.mutant.is(Mutant::NoSettleDelay) {
+            return true;
+        }
+        let since = self.stable_set.as_ref().map(|(since, _)| *since);
+        since.is_some_and(|since| now_ms.saturating_sub(since) >= self.settle_ms)
+    }
+
+    /// The founder's step: collects promises until it has `expected`, including its own.
+    fn step_as_founder(
+        &self,
+        own: &BootstrapPromise,
+        expected: u16,
+        others: &[&ProbeResponse],
+        all_responded: bool,
+    ) -> BootstrapAction {
+        let expected = usize::from(expected);
+        let has_promised = |peer: &&&ProbeResponse| {
+            peer.promise.as_ref() == Some(own)
+                || !peer.roles.is_core() && self.mutant.is(Mutant::ReplicantsCounted)
+        };
+        let missing = expected.saturating_sub(1 + others.iter().filter(has_promised).count());
+        if missing == 0 {
+            return BootstrapAction::Form;
+        }
+        let mut available: Vec<&&ProbeResponse> = others
+            .iter()
+            .filter(|peer| is_available(peer) && peer.expected_cores == self.expected_cores)
+            .collect();
+        available.sort_unstable_by_key(|peer| (&peer.name, peer.node));
+        if available.len() >= missing {
+            let targets = available.iter().take(missing).map(|peer| peer.node);
+            return BootstrapAction::RequestPromises(targets.collect());
+        }
+        // Too few cores are available. If founders compete, all but the lowest back off.
+        let rivals = others.iter().filter_map(|peer| peer.promise.as_ref());
+        let rivals = rivals.filter(|promise| *promise != own);
+        match rivals.min_by_key(|promise| (&promise.founder_name, promise.founder)) {
+            // Back off only if every core responded: unresponsive ones may hold the missing
+            // promises.
+            Some(rival)
+                if all_responded
+                    && (&rival.founder_name, rival.founder) < (&self.name, self.node) =>
+            {
+                BootstrapAction::ReleasePromise
+            }
+            _ => BootstrapAction::Wait(WaitReason::TooFewCores {
+                present: expected - missing + available.len(),
+                expected: expected as u16,
+            }),
+        }
+    }
+
+    /// The step of a node without a promise: waits, or becomes the founder if it has the lowest
+    /// name.
+    fn step_unpromised(
+        &self,
+        now_ms: u64,
+        expected: u16,
+        others: &[&ProbeResponse],
+        round: &ProbeRound,
+        present: usize,
+    ) -> BootstrapAction {
+        if let Some(reason) = self.find_conflict(expected, others) {
+            return BootstrapAction::Wait(reason);
+        }
+        if let Some(detail) = round.failures.first() {
+            let detail = detail.clone();
+            return BootstrapAction::Wait(WaitReason::Unreachable { detail });
+        }
+        // Ignore founders without `expected_cores`: they were told to form a cluster alone and do
+        // not retry by themselves.
+        let mut participants = others.iter().filter(|peer| peer.expected_cores.is_some());
+        let founder = participants.find_map(|peer| {
+            let promise = peer.promise.as_ref()?;
+            (promise.founder == peer.node).then(|| peer.name.clone())
+        });
+        if let Some(founder) = founder {
+            return BootstrapAction::Wait(WaitReason::AwaitingFounder { founder });
+        }
+        let available = others
+            .iter()
+            .filter(|peer| is_available(peer) && peer.expected_cores.is_some());
+        if 1 + available.clone().count() < usize::from(expected) {
+            let promised = others
+                .iter()
+                .find_map(|peer| Some((peer, peer.promise.as_ref()?)));
+            return BootstrapAction::Wait(match promised {
+                Some((peer, promise)) => WaitReason::PeerPromisedElsewhere {
+                    name: peer.name.clone(),
+                    founder: promise.founder_name.clone(),
+                },
+                None => WaitReason::TooFewCores { present, expected },
+            });
+        }
+        if !self.has_settled(now_ms) {
+            return BootstrapAction::Wait(WaitReason::Settling { present });
+        }
+        let lowest = available.map(|peer| (&peer.name, peer.node)).min();
+        match lowest {
+            Some((name, node)) if (name, node) < (&self.name, self.node) => {
+                let founder = name.clone();
+                BootstrapAction::Wait(WaitReason::AwaitingFounder { founder })
+            }
+            _ => BootstrapAction::Propose,
+        }
+    }
+
+    /// Returns a reason not to form a cluster with `others` at all, if there is one.
+    fn find_conflict(&self, ours: u16, others: &[&ProbeResponse]) -> Option<WaitReason> {
+        let mut names = BTreeSet::from([&self.name]);
+        others.iter().find_map(|peer| {
+            let name = peer.name.clone();
+            if !names.insert(&peer.name) {
+                return Some(WaitReason::DuplicateName { name });
+            }
+            if peer.is_joining {
+                return Some(WaitReason::PeerJoining { name });
+            }
+            let theirs = peer.expected_cores.filter(|theirs| *theirs != ours)?;
+            Some(WaitReason::ExpectedCoresMismatch { name, theirs, ours })
+        })
+    }
+}
+
+/// Whether a node that holds the promise `held` may give the promise `requested`.
+pub fn may_promise(
+    held: Option<&BootstrapPromise>,
+    requested: &BootstrapPromise,
+    mutant: ActiveMutant,
+) -> bool {
+    held.is_none_or(|held| held == requested) || mutant.is(Mutant::PromisesToAll)
+}
+
+fn is_available(response: &ProbeResponse) -> bool {
+    response.promise.is_none() && !response.is_joining && response.cluster.is_none()
+}
+
+fn join_existing_cluster(others: &[&ProbeResponse]) -> Option<BootstrapAction> {
+    let clusters: BTreeSet<ClusterId> = others.iter().filter_map(|peer| peer.cluster).collect();
+    let mut clusters = clusters.into_iter();
+    let first = clusters.next()?;
+    Some(match clusters.next() {
+        Some(second) => BootstrapAction::Wait(WaitReason::TwoClusters { first, second }),
+        None => BootstrapAction::Join(first),
+    })
+}
+
+/// The step of a node that has promised another founder: it keeps the promise for as long as the
+/// founder does.
+fn step_as_supporter(promise: &BootstrapPromise, others: &[&ProbeResponse]) -> BootstrapAction {
+    let founder = promise.founder_name.clone();
+    let is_founder = |peer: &&&ProbeResponse| peer.node == promise.founder;
+    match others.iter().find(is_founder) {
+        // A founder that is joining a cluster may still return to its promise.
+        Some(response) if response.promise.as_ref() == Some(promise) || response.is_joining => {
+            BootstrapAction::Wait(WaitReason::AwaitingFounder { founder })
+        }
+        Some(_) => BootstrapAction::ReleasePromise,
+        // Another node ID under the founder's name means that the founder lost its disk, and its
+        // promise with it.
+        None if others.iter().any(|peer| peer.name == founder) => BootstrapAction::ReleasePromise,
+        None => BootstrapAction::Wait(WaitReason::FounderUnreachable { founder }),
+    }
+}
+
+#[cfg(test)]
+mod tests;

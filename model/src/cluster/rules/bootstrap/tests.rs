@@ -1,0 +1,301 @@
+//! Tests of the bootstrap state machine, in which new cores probe each other and give promises to
+//! one founder that creates the cluster. Unless stated otherwise, three cores are expected.
+
+use super::*;
+use crate::cluster::member::Roles;
+
+const SETTLE_MS: u64 = Timing::DEFAULT.bootstrap_settle.as_millis() as u64;
+const CLUSTER: ClusterId = ClusterId::new(77);
+
+fn name(id: u64) -> NodeName {
+    NodeName::new(format!("core{id}@h")).unwrap()
+}
+
+/// The probe response of a core that has neither a promise nor a cluster.
+fn response(id: u64) -> ProbeResponse {
+    ProbeResponse {
+        node: NodeId::new(id),
+        name: name(id),
+        roles: Roles::Core,
+        cluster: None,
+        is_joining: false,
+        expected_cores: Some(3),
+        promise: None,
+    }
+}
+
+fn promise(founder: u64) -> BootstrapPromise {
+    BootstrapPromise {
+        founder: NodeId::new(founder),
+        founder_name: name(founder),
+        cluster: ClusterId::new(u128::from(founder)),
+    }
+}
+
+/// The probe response of core `id`, which has given its promise to `founder`.
+fn promised(id: u64, founder: u64) -> ProbeResponse {
+    ProbeResponse {
+        promise: Some(promise(founder)),
+        ..response(id)
+    }
+}
+
+fn new_state(id: u64) -> BootstrapState {
+    BootstrapState::new(
+        NodeId::new(id),
+        name(id),
+        Some(3),
+        &Timing::DEFAULT,
+        ActiveMutant::NONE,
+    )
+}
+
+fn round(responses: &[ProbeResponse], promise: Option<BootstrapPromise>) -> ProbeRound {
+    ProbeRound {
+        promise_at_start: promise,
+        responses: responses.to_vec(),
+        failures: Vec::new(),
+    }
+}
+
+/// The action of node `id` after it has seen the same responses for the whole settle time.
+fn settled_action(
+    id: u64,
+    promise: Option<BootstrapPromise>,
+    responses: &[ProbeResponse],
+) -> BootstrapAction {
+    let (mut state, round) = (new_state(id), round(responses, promise.clone()));
+    state.step(0, promise.as_ref(), &round);
+    state.step(SETTLE_MS, promise.as_ref(), &round)
+}
+
+#[test]
+fn lowest_core_proposes_after_settle_time() {
+    let others = [response(2), response(3)];
+    let (mut state, three_cores) = (new_state(1), round(&others, None));
+    let wait = BootstrapAction::Wait(WaitReason::Settling { present: 3 });
+    assert_eq!(state.step(0, None, &three_cores), wait);
+    assert_eq!(state.step(SETTLE_MS - 1, None, &three_cores), wait);
+    assert_eq!(
+        state.step(SETTLE_MS, None, &three_cores),
+        BootstrapAction::Propose
+    );
+    // A newly discovered core restarts the settle time.
+    let four_cores = round(&[response(2), response(3), response(4)], None);
+    let wait = BootstrapAction::Wait(WaitReason::Settling { present: 4 });
+    assert_eq!(state.step(SETTLE_MS + 1, None, &four_cores), wait);
+    assert_eq!(
+        state.step(2 * SETTLE_MS + 1, None, &four_cores),
+        BootstrapAction::Propose
+    );
+    let founder = name(1);
+    let wait_for_founder = BootstrapAction::Wait(WaitReason::AwaitingFounder { founder });
+    assert_eq!(
+        settled_action(2, None, &[response(1), response(3)]),
+        wait_for_founder
+    );
+}
+
+#[test]
+fn proposal_waits_for_missing_or_conflicting_cores() {
+    let present = |present| WaitReason::TooFewCores {
+        present,
+        expected: 3,
+    };
+    let with_third_changed = |change: fn(&mut ProbeResponse)| {
+        let mut third = response(3);
+        change(&mut third);
+        vec![response(2), third]
+    };
+    for (responses, reason) in [
+        (vec![], present(1)),
+        (vec![response(2)], present(2)),
+        // The node's own response and duplicates are not counted.
+        (vec![response(1), response(2), response(2)], present(2)),
+        (
+            with_third_changed(|third| third.roles = Roles::Replicant),
+            present(2),
+        ),
+        (
+            with_third_changed(|third| third.expected_cores = Some(5)),
+            WaitReason::ExpectedCoresMismatch {
+                name: name(3),
+                theirs: 5,
+                ours: 3,
+            },
+        ),
+        (
+            with_third_changed(|third| third.is_joining = true),
+            WaitReason::PeerJoining { name: name(3) },
+        ),
+        (
+            with_third_changed(|third| third.name = name(1)),
+            WaitReason::DuplicateName { name: name(1) },
+        ),
+        (
+            [
+                with_third_changed(|third| third.name = name(2)),
+                vec![response(4)],
+            ]
+            .concat(),
+            WaitReason::DuplicateName { name: name(2) },
+        ),
+        (
+            vec![response(2), promised(3, 9)],
+            WaitReason::PeerPromisedElsewhere {
+                name: name(3),
+                founder: name(9),
+            },
+        ),
+        (
+            vec![response(2), promised(3, 3), response(4)],
+            WaitReason::AwaitingFounder { founder: name(3) },
+        ),
+    ] {
+        assert_eq!(
+            settled_action(1, None, &responses),
+            BootstrapAction::Wait(reason),
+            "{responses:?}"
+        );
+    }
+    // A node that was told to form a cluster alone, and failed, does not block the others.
+    let solo_founder = ProbeResponse {
+        expected_cores: None,
+        ..promised(4, 4)
+    };
+    let responses = [response(2), response(3), solo_founder];
+    assert_eq!(
+        settled_action(1, None, &responses),
+        BootstrapAction::Propose
+    );
+    let mut state = new_state(1);
+    let incomplete_round = ProbeRound {
+        failures: vec!["10.0.0.4:4370".to_owned()],
+        ..round(&[response(2), response(3)], None)
+    };
+    let address = "10.0.0.4:4370".to_owned();
+    let wait = BootstrapAction::Wait(WaitReason::Unreachable { detail: address });
+    assert_eq!(state.step(0, None, &incomplete_round), wait);
+    assert_eq!(state.step(9 * SETTLE_MS, None, &incomplete_round), wait);
+}
+
+#[test]
+fn founder_requests_promises_until_it_has_enough() {
+    let own = Some(promise(2));
+    let request = |ids: &[u64]| {
+        BootstrapAction::RequestPromises(ids.iter().copied().map(NodeId::new).collect())
+    };
+    for (responses, expected) in [
+        (
+            vec![response(4), response(3), response(1)],
+            request(&[1, 3]),
+        ),
+        (
+            vec![promised(4, 2), response(3), response(1)],
+            request(&[1]),
+        ),
+        (vec![promised(4, 2), promised(3, 2)], BootstrapAction::Form),
+        (
+            vec![promised(4, 2), promised(4, 2), response(1)],
+            request(&[1]),
+        ),
+        (
+            vec![promised(4, 2), promised(3, 7), response(5)],
+            request(&[5]),
+        ),
+        // Two founders compete and neither can get enough promises: the higher one backs off.
+        (
+            vec![promised(4, 2), promised(3, 1)],
+            BootstrapAction::ReleasePromise,
+        ),
+        (
+            vec![promised(4, 2), promised(3, 7)],
+            BootstrapAction::Wait(WaitReason::TooFewCores {
+                present: 2,
+                expected: 3,
+            }),
+        ),
+    ] {
+        assert_eq!(
+            settled_action(2, own.clone(), &responses),
+            expected,
+            "{responses:?}"
+        );
+    }
+}
+
+#[test]
+fn promise_is_held_until_founder_drops_it() {
+    let held = Some(promise(1));
+    let founder = name(1);
+    let wait = BootstrapAction::Wait(WaitReason::AwaitingFounder {
+        founder: founder.clone(),
+    });
+    let wait_unreachable = BootstrapAction::Wait(WaitReason::FounderUnreachable { founder });
+    assert_eq!(settled_action(2, held.clone(), &[promised(1, 1)]), wait);
+    assert_eq!(
+        settled_action(2, held.clone(), &[response(3)]),
+        wait_unreachable
+    );
+    assert_eq!(
+        settled_action(2, held.clone(), &[response(1)]),
+        BootstrapAction::ReleasePromise
+    );
+    let joining = ProbeResponse {
+        is_joining: true,
+        ..response(1)
+    };
+    assert_eq!(settled_action(2, held.clone(), &[joining]), wait);
+    let wiped_founder = ProbeResponse {
+        node: NodeId::new(9),
+        ..response(1)
+    };
+    assert_eq!(
+        settled_action(2, held.clone(), &[wiped_founder]),
+        BootstrapAction::ReleasePromise
+    );
+    // The founder's response may predate its own promise, so ours is not released.
+    let stale_round = round(&[response(1)], None);
+    assert_eq!(new_state(2).step(0, held.as_ref(), &stale_round), wait);
+}
+
+#[test]
+fn existing_cluster_is_joined() {
+    let member_of = |id, cluster| ProbeResponse {
+        cluster: Some(ClusterId::new(cluster)),
+        ..response(id)
+    };
+    for promise in [None, Some(promise(1)), Some(promise(2))] {
+        let responses = [member_of(3, 77), response(4)];
+        assert_eq!(
+            settled_action(1, promise, &responses),
+            BootstrapAction::Join(CLUSTER)
+        );
+    }
+    let two_clusters = [member_of(3, 78), member_of(4, 77)];
+    let (first, second) = (CLUSTER, ClusterId::new(78));
+    let wait = BootstrapAction::Wait(WaitReason::TwoClusters { first, second });
+    assert_eq!(settled_action(1, None, &two_clusters), wait);
+    let mut joiner = BootstrapState::new(
+        NodeId::new(1),
+        name(1),
+        None,
+        &Timing::DEFAULT,
+        ActiveMutant::NONE,
+    );
+    let no_cluster = round(&[response(2), response(3)], None);
+    let wait = BootstrapAction::Wait(WaitReason::NoCluster);
+    assert_eq!(joiner.step(0, None, &no_cluster), wait);
+    assert_eq!(joiner.step(9 * SETTLE_MS, None, &no_cluster), wait);
+}
+
+#[test]
+fn node_holds_one_promise_at_a_time() {
+    let may_give = |held: Option<u64>, requested| {
+        let held = held.map(promise);
+        may_promise(held.as_ref(), &promise(requested), ActiveMutant::NONE)
+    };
+    assert!(may_give(None, 1));
+    assert!(may_give(Some(1), 1));
+    assert!(!may_give(Some(1), 2));
+}

@@ -1,0 +1,50 @@
+//! Authorisation of the commands that replicants (nodes that serve clients but are not Raft
+//! members) propose.
+
+use crate::ids::NodeId;
+use crate::state::command::Command;
+
+/// Whether the replicant `node` may propose `command`. Replicants may act for their own MQTT
+/// clients and relay operators' kicks and bans; membership and maintenance commands are reserved
+/// for cores.
+pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
+    match command {
+        // A replicant that shuts down marks itself down, so the cluster need not wait for its lease
+        // to expire.
+        Command::MemberDown { node: target, .. } => *target == node,
+        Command::MemberUp { .. }
+        | Command::AddRoute { .. }
+        | Command::RemoveRoute { .. }
+        | Command::Claim { .. }
+        | Command::Release { .. }
+        | Command::ClaimWithWill { .. }
+        | Command::TakeWill { .. }
+        | Command::Kick { .. }
+        | Command::Retain { .. }
+        | Command::ClearRetained { .. }
+        | Command::Ban { .. }
+        | Command::Unban { .. }
+        | Command::ClaimSession { .. }
+        | Command::Subscribe { .. }
+        | Command::Unsubscribe { .. }
+        | Command::CommitCursors { .. }
+        | Command::LeaveSession { .. } => true,
+        Command::Form { .. }
+        | Command::AddMember { .. }
+        | Command::RetireMember { .. }
+        | Command::RemoveMember { .. }
+        | Command::CreateToken { .. }
+        | Command::RevokeToken { .. }
+        | Command::AddAuthority { .. }
+        | Command::RemoveAuthority { .. }
+        | Command::OfferWills { .. }
+        | Command::ExpireSessions
+        | Command::AdvanceCursors { .. }
+        | Command::ExpireLease { .. }
+        | Command::SetSetting { .. }
+        | Command::RemoveSetting { .. }
+        | Command::Append { .. }
+        | Command::ReleaseIds { .. }
+        | Command::Trim { .. } => false,
+    }
+}

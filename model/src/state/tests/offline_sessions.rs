@@ -1,0 +1,116 @@
+//! Tests of finding persistent sessions whose clients are offline, and of advancing their message
+//! log cursors.
+
+use std::collections::BTreeMap;
+
+use super::harness::{TestCluster, client, filter};
+use super::sessions::{
+    claim_session, commit_cursors, cursor, expect_grant, session_request, subscribe,
+};
+use super::*;
+use crate::ids::Offset;
+use crate::retained::QoS;
+use crate::session::SessionRequest;
+
+#[test]
+fn only_idle_offline_sessions_are_listed_and_advanced() {
+    let mut cluster = TestCluster::formed();
+    let mut epochs = BTreeMap::new();
+    let mut create_session = |name: &'static str, received: &[u64]| {
+        let epoch =
+            expect_grant(cluster.execute(1, 1, claim_session(name, session_request(None, 60))))
+                .epoch;
+        let revision = epoch.revision().get();
+        epochs.insert(name, revision);
+        cluster.execute(1, 1, subscribe(name, revision, "t/+", QoS::AtLeastOnce));
+        cluster.execute(1, 1, subscribe(name, revision, "u", QoS::AtMostOnce));
+        cluster.execute(
+            1,
+            1,
+            commit_cursors(name, revision, vec![cursor(0, 9, received)]),
+        );
+        let client = client(name);
+        let expiry_s = Some(60);
+        if name != "online" {
+            cluster.execute(
+                1,
+                1,
+                Command::LeaveSession {
+                    client,
+                    epoch,
+                    expiry_s,
+                },
+            );
+        }
+    };
+    create_session("away", &[]);
+    create_session("online", &[]);
+    // This session has a QoS 2 delivery in progress, so its cursor must not move.
+    create_session("inflight", &[11]);
+    let end = Offset::new(109);
+    let sessions = cluster.state.sessions_snapshot();
+    assert_eq!(sessions.lagging_offline(0, end, (101, 9), |_, _| true), []);
+    assert_eq!(sessions.lagging_offline(1, end, (0, 9), |_, _| true), []);
+    let lagging = sessions.lagging_offline(0, end, (100, 9), |_, _| true);
+    let expected = LaggingSession {
+        client: client("away"),
+        epoch: lagging[0].epoch,
+        next: Offset::new(9),
+        filters: lagging[0].filters.clone(),
+    };
+    assert_eq!(lagging, [expected]);
+    assert_eq!(lagging[0].filters[0].0, filter("t/+"));
+    let is_not_at_nine = |_: &_, (_, next)| next != Offset::new(9);
+    assert_eq!(
+        sessions.lagging_offline(0, end, (100, 9), is_not_at_nine),
+        []
+    );
+    let log_ranges = [end, Offset::new(7)].map(|end| Offset::default()..end);
+    let list_offline = |min_lag| {
+        let (offline, next) =
+            sessions.scan_offline(&ClientId::min_value(), &log_ranges, (min_lag, 9));
+        assert_eq!(next, None);
+        let offline = offline.into_iter();
+        let offline = offline.map(|session| {
+            (
+                session.client,
+                session.need.next,
+                session.need.filters[0].0.clone(),
+            )
+        });
+        offline.collect::<Vec<_>>()
+    };
+    let next = vec![Offset::new(9), Offset::new(0)];
+    assert_eq!(list_offline(99), [(client("away"), next, filter("t/+"))]);
+    assert_eq!(list_offline(100), []);
+    let (_, next) = sessions.scan_offline(&ClientId::min_value(), &log_ranges, (0, 2));
+    assert_eq!(next, Some(client("online")));
+    let names = ["away", "online", "inflight", "nobody"].map(client);
+    let advance_cursors = Command::AdvanceCursors {
+        shard: 0,
+        sessions: names.into_iter().map(|client| (client, end)).collect(),
+        drops_messages: true,
+    };
+    cluster.execute(1, 1, advance_cursors);
+    cluster.snapshot_round_trip();
+    let next_offset = |name: &str| {
+        let sessions = cluster.state.sessions_snapshot();
+        let session = sessions.sessions.get(&client(name)).unwrap();
+        session.cursors.iter().next().unwrap().next.get()
+    };
+    assert_eq!(["away", "online", "inflight"].map(next_offset), [109, 9, 9]);
+    // Dropping messages changed the epoch, so the previous owner's local state is stale and it
+    // receives the subscriptions again.
+    let mut reconnect = |name: &str| {
+        let request = SessionRequest {
+            has_local_state: true,
+            ..session_request(Some(epochs[name]), 60)
+        };
+        let grant = expect_grant(cluster.execute(1, 1, claim_session(name, request)));
+        let local_state_valid =
+            grant.previous_epoch.map(|epoch| epoch.revision().get()) == Some(epochs[name]);
+        (local_state_valid, grant.subscriptions.len())
+    };
+    assert_eq!(reconnect("away"), (false, 2));
+    assert_eq!(reconnect("inflight"), (true, 0));
+}

@@ -1,0 +1,223 @@
+//! CONNECT negotiation: validates a client's request against the broker's limits, derives the
+//! session parameters and builds the CONNACK.
+
+use std::num::NonZeroU16;
+
+use quorate_model::session::client_id::ClientId;
+use quorate_model::topic::name::TopicName;
+use thiserror::Error;
+
+use super::negotiated::{NegotiatedLimits, PROTOCOL_MAX_PACKET_BYTES};
+use super::will::Will;
+use crate::limits::Limits;
+use crate::packet::{ConnAck, Connect, LastWill, ServerCapabilities};
+use crate::reason::ReasonCode;
+use crate::version::Version;
+
+/// The result of negotiating a valid CONNECT. The caller still has to authenticate the client and
+/// take over any existing connection with the same client ID.
+#[derive(Debug)]
+pub struct ConnectParams {
+    pub client_id: ClientId,
+    pub negotiated: NegotiatedLimits,
+    pub clean_start: bool,
+    pub session_expiry_s: u32,
+    pub will: Option<Box<Will>>,
+    pub auth_method: Option<Box<str>>,
+    overrides: ConnAckOverrides,
+}
+
+/// Values that the broker assigned or changed, and must therefore report in the CONNACK.
+#[derive(Debug, Default)]
+struct ConnAckOverrides {
+    assigned_client_id: bool,
+    session_expiry: bool,
+    server_keep_alive_s: Option<u16>,
+    response_information: Option<String>,
+}
+
+/// Why a CONNECT is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum ConnectRefusal {
+    #[error("client ID is empty; MQTT 3.1 and non-clean MQTT 3.1.1 sessions require one")]
+    NoClientId,
+    #[error("client ID is longer than {limit} bytes")]
+    ClientIdTooLong { limit: usize },
+    #[error("client ID is reserved: it is the name of a shared subscription")]
+    GroupClientId,
+    #[error("will QoS exceeds the broker's maximum QoS")]
+    WillQoS,
+    #[error("will has the retain flag set, but retained messages are disabled")]
+    WillRetain,
+    #[error("will topic is invalid")]
+    WillTopic,
+    #[error("will payload is declared as UTF-8 but is not valid UTF-8")]
+    WillPayload,
+}
+
+impl ConnectRefusal {
+    pub const fn reason(&self) -> ReasonCode {
+        match self {
+            Self::NoClientId | Self::ClientIdTooLong { .. } | Self::GroupClientId => {
+                ReasonCode::ClientIdentifierNotValid
+            }
+            Self::WillQoS => ReasonCode::QoSNotSupported,
+            Self::WillRetain => ReasonCode::RetainNotSupported,
+            Self::WillTopic => ReasonCode::TopicNameInvalid,
+            Self::WillPayload => ReasonCode::PayloadFormatInvalid,
+        }
+    }
+}
+
+impl ConnectParams {
+    /// Validates `connect` and applies `limits` to it. `generate_id` must return an unused client
+    /// ID, and is called only if the client did not supply one.
+    pub fn negotiate(
+        connect: &Connect<'_>,
+        limits: &Limits,
+        generate_id: impl FnOnce() -> ClientId,
+    ) -> Result<Self, ConnectRefusal> {
+        let mut overrides = ConnAckOverrides::default();
+        let client_id = match ClientId::new(connect.client_id) {
+            Ok(client_id) => client_id,
+            Err(_) if may_assign_client_id(connect) => {
+                overrides.assigned_client_id = true;
+                generate_id()
+            }
+            Err(_) => return Err(ConnectRefusal::NoClientId),
+        };
+        if client_id.as_str().len() > limits.max_client_id_bytes {
+            let limit = limits.max_client_id_bytes;
+            return Err(ConnectRefusal::ClientIdTooLong { limit });
+        }
+        if client_id.to_group().is_some() {
+            return Err(ConnectRefusal::GroupClientId);
+        }
+        let will = connect.will.as_ref();
+        let will = will.map(|will| check_will(will, limits)).transpose()?;
+        let session_expiry_s = session_expiry_s(connect, limits);
+        overrides.session_expiry = connect.session_expiry_s.unwrap_or(0) != session_expiry_s;
+        let keep_alive_s = keep_alive_s(connect, limits);
+        overrides.server_keep_alive_s =
+            (keep_alive_s != connect.keep_alive_s).then_some(keep_alive_s);
+        if connect.request_response_information {
+            overrides.response_information = response_information(&client_id, limits);
+        }
+        Ok(Self {
+            negotiated: negotiate_limits(connect, keep_alive_s, limits),
+            client_id,
+            clean_start: connect.clean_start,
+            session_expiry_s,
+            will,
+            auth_method: connect.auth_method.map(Into::into),
+            overrides,
+        })
+    }
+
+    /// Builds the CONNACK that accepts the connection.
+    pub fn connack<'a>(
+        &'a self,
+        session_present: bool,
+        auth_data: Option<&'a [u8]>,
+        limits: &Limits,
+    ) -> ConnAck<'a> {
+        let overrides = &self.overrides;
+        ConnAck {
+            session_present,
+            capabilities: ServerCapabilities {
+                session_expiry_s: overrides.session_expiry.then_some(self.session_expiry_s),
+                receive_maximum: Some(limits.receive_maximum),
+                maximum_qos: limits.max_qos,
+                retain_available: limits.retain_available,
+                maximum_packet_size: limits.max_packet_bytes.try_into().ok(),
+                assigned_client_id: overrides
+                    .assigned_client_id
+                    .then(|| self.client_id.as_str()),
+                topic_alias_maximum: limits.topic_alias_maximum,
+                wildcard_subscriptions: limits.wildcard_subscriptions,
+                shared_subscriptions: limits.shared_subscriptions,
+                server_keep_alive_s: overrides.server_keep_alive_s,
+                response_information: overrides.response_information.as_deref(),
+                auth_method: self.auth_method.as_deref(),
+                auth_data,
+                ..ServerCapabilities::default()
+            },
+            ..ConnAck::new(ReasonCode::Success)
+        }
+    }
+}
+
+/// Whether the broker may assign a client ID: never in MQTT 3.1, only with Clean Session in 3.1.1,
+/// and always in MQTT 5.
+fn may_assign_client_id(connect: &Connect<'_>) -> bool {
+    match connect.version {
+        Version::V3_1 => false,
+        Version::V3_1_1 => connect.clean_start,
+        Version::V5 => true,
+    }
+}
+
+fn session_expiry_s(connect: &Connect<'_>, limits: &Limits) -> u32 {
+    let requested = match connect.version {
+        Version::V5 => connect.session_expiry_s.unwrap_or(0),
+        Version::V3_1 | Version::V3_1_1 if connect.clean_start => 0,
+        Version::V3_1 | Version::V3_1_1 => limits.session_expiry_v3_s,
+    };
+    requested.min(limits.session_expiry_max_s)
+}
+
+/// The effective keep-alive interval. The server's override applies only to MQTT 5: an MQTT 3
+/// client cannot be told about it and would time out while following its own interval.
+fn keep_alive_s(connect: &Connect<'_>, limits: &Limits) -> u16 {
+    let server_override = limits.server_keep_alive_s;
+    let server_override = server_override.filter(|_| connect.version.is_v5());
+    server_override.unwrap_or(connect.keep_alive_s)
+}
+
+/// The prefix for the client's response topics. `None` if none is configured or the client ID would
+/// make it an invalid topic name.
+fn response_information(client_id: &ClientId, limits: &Limits) -> Option<String> {
+    let prefix = limits.response_prefix.as_deref()?;
+    let topic = format!("{prefix}{}", client_id.as_str());
+    TopicName::new(topic.as_str()).is_ok().then_some(topic)
+}
+
+fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -> NegotiatedLimits {
+    let version = connect.version;
+    let requested = connect.receive_maximum.unwrap_or(NonZeroU16::MAX);
+    let percent = u64::from(limits.keep_alive_percent);
+    let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
+    NegotiatedLimits {
+        version,
+        is_bridge: connect.is_bridge,
+        send_quota: requested.min(limits.max_inflight),
+        receive_maximum: version.is_v5().then_some(limits.receive_maximum),
+        max_packet_bytes: connect
+            .maximum_packet_size
+            .map_or(PROTOCOL_MAX_PACKET_BYTES, |maximum| {
+                maximum.get().min(PROTOCOL_MAX_PACKET_BYTES)
+            }),
+        max_outbound_aliases: connect
+            .topic_alias_maximum
+            .min(limits.topic_aliases_to_client),
+        keep_alive_timeout_ms: u32::try_from(keep_alive_ms).unwrap_or(u32::MAX),
+        problem_information: connect.request_problem_information,
+    }
+}
+
+fn check_will(will: &LastWill<'_>, limits: &Limits) -> Result<Box<Will>, ConnectRefusal> {
+    if will.qos > limits.max_qos {
+        return Err(ConnectRefusal::WillQoS);
+    }
+    if will.retain && !limits.retain_available {
+        return Err(ConnectRefusal::WillRetain);
+    }
+    if TopicName::new(will.topic).is_err() || limits.has_too_many_levels(will.topic) {
+        return Err(ConnectRefusal::WillTopic);
+    }
+    let declared_utf8 = will.properties.payload_is_utf8 == Some(true);
+    if declared_utf8 && str::from_utf8(will.payload).is_err() {
+        return Err(ConnectRefusal::WillPayload);
+    }
+    Ok(Box::new(Will::new(will)))
+}

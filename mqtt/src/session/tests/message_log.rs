@@ -1,0 +1,293 @@
+//! Tests of persistent sessions, which read messages from the cluster's replicated message log and
+//! checkpoint their progress so that another node can resume them.
+//!
+//! A log message's packet ID is derived from its offset. A checkpoint records a cursor (the first
+//! offset not yet completed) and the QoS 2 messages for which PUBREC has arrived.
+//!
+//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
+//! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
+
+use quorate_model::ids::Offset;
+
+use super::harness::*;
+use crate::message::{MessageMeta, MessageRef, SessionNumber};
+use crate::packet_id::PacketId;
+use crate::session::{Delivery, Input, LogPosition, Session};
+use crate::time::MonotonicTime;
+
+const SHARD_COUNT: u8 = 4;
+
+fn log_position(offset: u64) -> LogPosition {
+    let offset = Offset::new(offset);
+    LogPosition {
+        shard: 0,
+        offset,
+        packet_id: PacketId::for_log_message(0, SHARD_COUNT, offset),
+    }
+}
+
+fn packet_id_for(offset: u64) -> u16 {
+    log_position(offset).packet_id.get()
+}
+
+fn persistent_client(builder: ClientBuilder) -> Client {
+    let mut client = builder.open();
+    client.session.as_mut().unwrap().make_persistent(&[], &[]);
+    client
+}
+
+impl Client {
+    fn deliver_from_log(&mut self, offset: u64, qos: usize) -> String {
+        self.deliver_with(offset, qos, MonotonicTime::NEVER, false)
+    }
+
+    fn deliver_expiring(&mut self, offset: u64, expires: MonotonicTime) -> String {
+        self.deliver_with(offset, 1, expires, false)
+    }
+
+    fn deliver_with(
+        &mut self,
+        offset: u64,
+        qos: usize,
+        expires: MonotonicTime,
+        is_redelivery: bool,
+    ) -> String {
+        let meta = MessageMeta {
+            qos: QOS[qos],
+            retain: false,
+            expires,
+            publisher: None,
+        };
+        let message = MessageRef::new(meta, "t", &[], b"");
+        self.handle(Input::Delivery(Delivery {
+            message: &message,
+            qos: QOS[qos],
+            retain: false,
+            subscription_ids: &[],
+            group: None,
+            lease: None,
+            log_position: Some(log_position(offset)),
+            is_redelivery,
+        }))
+    }
+
+    /// Takes a checkpoint with the log read up to `end_offset`. Returns its sequence number and the
+    /// progress in it: the cursor, and the offsets of received QoS 2 messages.
+    fn checkpoint(&mut self, end_offset: u64) -> (u32, (u64, Vec<u64>)) {
+        let session = self.session.as_mut().unwrap();
+        let (seq, cursors) = session.checkpoint(&[Offset::new(end_offset)]);
+        let received = cursors[0].received.iter().map(|offset| offset.get());
+        (seq, (cursors[0].next.get(), received.collect()))
+    }
+}
+
+#[test]
+fn packet_id_is_derived_from_offset() {
+    let mut client = persistent_client(v5());
+    let (first_id, second_id) = (packet_id_for(7), packet_id_for(8));
+    assert_eq!(
+        client.deliver_from_log(7, 1),
+        format!("PUBLISH t q1 #{first_id}")
+    );
+    assert_eq!(
+        client.deliver_from_log(8, 1),
+        format!("PUBLISH t q1 #{second_id}")
+    );
+    assert_eq!(client.deliver(&test_message("u", 1)), "PUBLISH u q1 #1");
+    // The cursor stops at the first unacknowledged message.
+    client.puback(second_id);
+    assert_eq!(client.checkpoint(9).1, (7, vec![]));
+    client.puback(first_id);
+    assert_eq!(client.checkpoint(9).1, (9, vec![]));
+}
+
+/// A node that resumes at the cursor resends offset 8, and needs `sent` to know that it must set
+/// DUP.
+#[test]
+fn sent_offset_covers_messages_acked_out_of_order() {
+    let mut client = persistent_client(v5());
+    client.deliver_from_log(7, 1);
+    client.deliver_from_log(8, 1);
+    client.puback(packet_id_for(8));
+    let session = client.session.as_mut().unwrap();
+    let (_, cursors) = session.checkpoint(&[Offset::new(9)]);
+    assert_eq!(cursors[0].next, Offset::new(7));
+    assert_eq!(cursors[0].sent, Offset::new(9));
+}
+
+#[test]
+fn pubrel_waits_for_checkpoint_of_pubrec() {
+    let mut client = persistent_client(v5());
+    let id = packet_id_for(7);
+    client.deliver_from_log(7, 2);
+    let (early_seq, _) = client.checkpoint(8);
+    assert_eq!(client.pubrec(id), "checkpoint needed");
+    // A duplicate PUBREC has no effect.
+    assert_eq!(client.pubrec(id), "");
+    assert_eq!(client.handle(Input::CheckpointCommitted(early_seq)), "");
+    let (seq, progress) = client.checkpoint(8);
+    assert_eq!(progress, (7, vec![7]));
+    assert_eq!(
+        client.handle(Input::CheckpointCommitted(seq)),
+        format!("PUBREL #{id}")
+    );
+    assert_eq!(client.pubcomp(id), "");
+    assert_eq!(client.checkpoint(8).1, (8, vec![]));
+}
+
+/// The PUBREC remains valid after the connection on which it arrived has closed.
+#[test]
+fn checkpoint_committed_after_reconnect_sends_pubrel() {
+    let mut client = persistent_client(v5());
+    let id = packet_id_for(7);
+    client.deliver_from_log(7, 2);
+    client.pubrec(id);
+    let (seq, _) = client.checkpoint(8);
+    client.close();
+    assert_eq!(client.reconnect(), "");
+    assert_eq!(
+        client.handle(Input::CheckpointCommitted(seq)),
+        format!("PUBREL #{id}")
+    );
+    client.close();
+    assert_eq!(client.reconnect(), format!("PUBREL #{id}"));
+}
+
+#[test]
+fn session_resumes_from_another_nodes_checkpoint() {
+    let mut session = Session::open(
+        v5().connect_params(),
+        SessionNumber(9),
+        MonotonicTime::from_millis(1),
+    );
+    session.make_persistent(&[log_position(7), log_position(9)], &[id(3)]);
+    session.validate();
+    let mut client = v5().open();
+    client.session = Some(session);
+    let (first_id, second_id) = (packet_id_for(7), packet_id_for(9));
+    assert_eq!(
+        client.set_outbox_capacity(100),
+        format!("PUBREL #{first_id}; PUBREL #{second_id}")
+    );
+    assert_eq!(client.deliver_from_log(7, 2), "duplicate");
+    client.pubcomp(second_id);
+    // The message is still recognised as a duplicate after its packet ID has been freed.
+    assert_eq!(client.deliver_from_log(9, 2), "duplicate");
+    // The client's own QoS 2 publish was delivered by the previous node, so it is not delivered
+    // again.
+    assert_eq!(
+        client.publish("a", 2, 3),
+        "inbound (already delivered) a q2 #3"
+    );
+    // Offset 9 stays listed as received while offset 7 holds the cursor back, so that it is not
+    // resent.
+    assert_eq!(client.checkpoint(10).1, (7, vec![7, 9]));
+    client.pubcomp(first_id);
+    assert_eq!(client.checkpoint(10).1, (10, vec![]));
+}
+
+/// If the ID were reused earlier, a node resuming from the old checkpoint would send PUBREL for the
+/// wrong message.
+#[test]
+fn packet_id_is_not_reused_until_checkpoint_frees_it() {
+    let mut client = persistent_client(v5());
+    let same_id_offset = 7 + 8_192;
+    assert_eq!(packet_id_for(7), packet_id_for(same_id_offset));
+    client.deliver_from_log(7, 2);
+    client.pubrec(packet_id_for(7));
+    let (seq, _) = client.checkpoint(8);
+    client.handle(Input::CheckpointCommitted(seq));
+    client.pubcomp(packet_id_for(7));
+    assert_eq!(client.deliver_from_log(same_id_offset, 2), "queued");
+    let (seq, _) = client.checkpoint(same_id_offset + 1);
+    assert_eq!(
+        client.handle(Input::CheckpointCommitted(seq)),
+        format!("PUBLISH t q2 #{}", packet_id_for(same_id_offset))
+    );
+}
+
+#[test]
+fn full_queue_defers_messages_to_the_log() {
+    let builder = v5().with_limits(|limits| {
+        limits.max_inflight = 1.try_into().unwrap();
+        limits.max_queue_messages = 2;
+    });
+    let mut client = persistent_client(builder);
+    client.deliver_from_log(1, 1);
+    let traces: Vec<_> = (2..5)
+        .map(|offset| client.deliver_from_log(offset, 1))
+        .collect();
+    assert_eq!(traces, ["queued", "queued", "deferred"]);
+    assert_eq!(client.checkpoint(4).1, (1, vec![]));
+    let trace = client.puback(packet_id_for(1));
+    assert_eq!(
+        trace,
+        format!("PUBLISH t q1 #{}; resume delivery", packet_id_for(2))
+    );
+    assert_eq!(client.close(), "detached, defers from 3");
+    assert_eq!(client.deliver_from_log(4, 1), "deferred");
+    assert_eq!(client.checkpoint(3).1, (2, vec![]));
+}
+
+/// An unchanged checkpoint is not sent to the cluster, so committing the earlier one must suffice.
+#[test]
+fn earlier_commit_covers_unchanged_later_checkpoint() {
+    let mut client = persistent_client(v5());
+    client.deliver_from_log(7, 2);
+    client.pubrec(packet_id_for(7));
+    let (seq, progress) = client.checkpoint(8);
+    assert_eq!(client.checkpoint(8).1, progress);
+    client.handle(Input::CheckpointCommitted(seq));
+    client.pubcomp(packet_id_for(7));
+    let (seq, progress) = client.checkpoint(8);
+    assert_eq!(client.checkpoint(8).1, progress);
+    client.handle(Input::CheckpointCommitted(seq));
+    let same_id_offset = 7 + 8_192;
+    let sent = format!("PUBLISH t q2 #{}", packet_id_for(same_id_offset));
+    assert_eq!(client.deliver_from_log(same_id_offset, 2), sent);
+}
+
+#[test]
+fn cursor_advances_past_message_that_expired_in_queue() {
+    let builder = v5().with_limits(|limits| {
+        limits.max_inflight = 1.try_into().unwrap();
+        limits.max_queue_messages = 1;
+    });
+    let mut client = persistent_client(builder);
+    client.deliver_from_log(1, 1);
+    let expires = client.now.plus_millis(5_000);
+    assert_eq!(client.deliver_expiring(2, expires), "queued");
+    assert_eq!(client.deliver_expiring(2, expires), "duplicate");
+    client.now = expires;
+    assert_eq!(client.deliver_from_log(3, 1), "queued");
+    client.puback(packet_id_for(1));
+    assert_eq!(client.checkpoint(4).1, (3, vec![]));
+}
+
+/// The client may still hold its packet ID, and would treat the next message with that ID as a
+/// duplicate.
+#[test]
+fn redelivered_qos2_message_does_not_expire() {
+    let builder = v5().with_limits(|limits| {
+        limits.max_inflight = 1.try_into().unwrap();
+        limits.max_queue_messages = 1;
+    });
+    let mut client = persistent_client(builder);
+    let expired = client.now;
+    let sent = format!("PUBLISH t q2 #{} dup expiry 1", packet_id_for(1));
+    assert_eq!(client.deliver_with(1, 2, expired, true), sent);
+    assert_eq!(client.deliver_with(2, 1, expired, true), "dropped, Expired");
+    assert_eq!(client.deliver_with(3, 2, expired, true), "queued");
+    assert_eq!(client.deliver_from_log(4, 1), "deferred");
+}
+
+#[test]
+fn pubrel_asks_cluster_to_release_packet_id() {
+    let mut client = persistent_client(v5());
+    client.publish("a", 2, 5);
+    client.accept_publish(5);
+    assert_eq!(client.pubrel(5), "releases #5 (success)");
+    // An unknown ID is released too, because its PUBLISH may have gone to another node.
+    let unknown = client.pubrel(6);
+    assert_eq!(unknown, "releases #6 (packet identifier not found)");
+}

@@ -1,0 +1,202 @@
+//! Tests of how a session acknowledges a client's publishes once the broker accepts or rejects
+//! them, including results that arrive out of order or after a reconnect.
+//!
+//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
+//! is none. `inbound a q1 #2` means that a QoS 1 PUBLISH on topic `a` with packet ID 2 was passed
+//! to the broker.
+
+use super::harness::{v3, v5};
+use crate::reason::ReasonCode;
+use crate::session::Accepted;
+
+#[test]
+fn publish_is_acked_after_broker_accepts_it() {
+    for mut client in [v3().open(), v5().open()] {
+        assert_eq!(client.publish("a", 1, 7), "inbound a q1 #7");
+        assert_eq!(client.accept_publish(7), "PUBACK #7");
+        assert_eq!(client.publish("a", 2, 7), "inbound a q2 #7");
+        assert_eq!(client.accept_publish(7), "PUBREC #7");
+    }
+}
+
+#[test]
+fn results_may_arrive_in_any_order() {
+    let mut client = v5().open();
+    client.publish("a", 1, 1);
+    client.publish("a", 2, 2);
+    client.publish("a", 1, 3);
+    assert_eq!(client.accept_publish(3), "");
+    assert_eq!(client.accept_publish(2), "");
+    assert_eq!(client.accept_publish(1), "PUBACK #1; PUBREC #2; PUBACK #3");
+}
+
+#[test]
+fn result_after_close_sends_no_ack() {
+    for qos in [1, 2] {
+        let mut client = v5().open();
+        client.publish("a", qos, 1);
+        client.publish("a", qos, 2);
+        assert_eq!(client.close(), "detached");
+        assert_eq!(client.accept_publish(1), "");
+        assert_eq!(client.reject_publish(2, ReasonCode::QuotaExceeded), "");
+    }
+}
+
+#[test]
+fn result_while_closing_sends_no_ack() {
+    for qos in [1, 2] {
+        let mut client = v5().open();
+        client.publish("a", qos, 1);
+        client.disconnect(ReasonCode::Success);
+        assert_eq!(client.accept_publish(1), "");
+        assert_eq!(client.close(), "detached");
+    }
+}
+
+#[test]
+fn qos1_result_is_not_acked_on_next_connection() {
+    let mut client = v5().open();
+    client.publish("a", 1, 1);
+    client.close();
+    client.reconnect();
+    client.publish("b", 1, 1);
+    assert_eq!(client.accept_publish(1), "");
+    assert_eq!(client.accept_publish(1), "PUBACK #1");
+}
+
+#[test]
+fn ack_reports_no_matching_subscribers() {
+    let no_subscribers = Ok(Accepted {
+        has_subscribers: false,
+    });
+    let mut client = v5().open();
+    client.publish("a", 1, 1);
+    client.publish("a", 2, 2);
+    assert_eq!(
+        client.complete_publish(1, no_subscribers),
+        "PUBACK #1 (no matching subscribers)"
+    );
+    assert_eq!(
+        client.complete_publish(2, no_subscribers),
+        "PUBREC #2 (no matching subscribers)"
+    );
+}
+
+#[test]
+fn qos2_retransmission_shares_the_pending_result() {
+    let mut client = v5().open();
+    assert_eq!(client.publish("a", 2, 1), "inbound a q2 #1");
+    client.close();
+    client.reconnect();
+    assert_eq!(client.publish("a", 2, 1), "");
+    assert_eq!(client.accept_publish(1), "PUBREC #1");
+    assert_eq!(client.publish("a", 2, 1), "PUBREC #1");
+    assert_eq!(client.pubrel(1), "PUBCOMP #1");
+}
+
+#[test]
+fn accepted_qos2_is_acked_when_retransmitted() {
+    let mut client = v5().open();
+    client.publish("a", 2, 1);
+    client.close();
+    client.reconnect();
+    assert_eq!(client.accept_publish(1), "");
+    assert_eq!(client.publish("a", 2, 1), "PUBREC #1");
+}
+
+#[test]
+fn qos2_rejected_while_offline_is_processed_again() {
+    let mut client = v5().open();
+    client.publish("a", 2, 1);
+    client.close();
+    assert_eq!(client.reject_publish(1, ReasonCode::QuotaExceeded), "");
+    client.reconnect();
+    assert_eq!(client.publish("a", 2, 1), "inbound a q2 #1");
+}
+
+#[test]
+fn qos2_rejection_is_sent_for_retransmission() {
+    let mut client = v5().open();
+    client.publish("a", 2, 1);
+    client.close();
+    client.reconnect();
+    client.publish("a", 2, 1);
+    assert_eq!(
+        client.reject_publish(1, ReasonCode::QuotaExceeded),
+        "PUBREC #1 (quota exceeded)"
+    );
+    assert_eq!(client.publish("b", 2, 1), "inbound b q2 #1");
+}
+
+#[test]
+fn rejection_maps_to_reason_code_allowed_in_ack() {
+    use ReasonCode::{ImplementationSpecificError, NotAuthorized, ServerBusy, Success};
+    for (reason, ack_reason) in [
+        (NotAuthorized, NotAuthorized),
+        (ImplementationSpecificError, ImplementationSpecificError),
+        (ServerBusy, ImplementationSpecificError),
+        (Success, ImplementationSpecificError),
+    ] {
+        let mut client = v5().open();
+        client.publish("a", 1, 1);
+        client.publish("a", 2, 2);
+        assert_eq!(
+            client.reject_publish(1, reason),
+            format!("PUBACK #1 ({ack_reason})")
+        );
+        assert_eq!(
+            client.reject_publish(2, reason),
+            format!("PUBREC #2 ({ack_reason})")
+        );
+    }
+}
+
+#[test]
+fn v3_rejection_acks_if_unauthorised_and_otherwise_closes() {
+    for (qos, success_ack) in [(1, "PUBACK #1"), (2, "PUBREC #1")] {
+        let mut client = v3().open();
+        client.publish("a", qos, 1);
+        assert_eq!(
+            client.reject_publish(1, ReasonCode::NotAuthorized),
+            success_ack
+        );
+        client.publish("a", qos, 2);
+        assert_eq!(
+            client.reject_publish(2, ReasonCode::QuotaExceeded),
+            "close (quota exceeded)"
+        );
+    }
+}
+
+/// The client retransmits because it does not know that subscribers already have the message.
+#[test]
+fn retransmission_of_unstored_qos2_is_marked_already_delivered() {
+    for mut client in [v3().open(), v5().open()] {
+        client.publish("a", 2, 7);
+        client.close();
+        assert_eq!(client.report_not_stored(7), "");
+        client.reconnect();
+        assert_eq!(
+            client.publish("a", 2, 7),
+            "inbound (already delivered) a q2 #7"
+        );
+        assert_eq!(client.publish("a", 2, 7), "");
+        assert_eq!(client.accept_publish(7), "PUBREC #7");
+        assert_eq!(client.pubrel(7), "PUBCOMP #7");
+        assert_eq!(client.publish("a", 2, 7), "inbound a q2 #7");
+    }
+}
+
+#[test]
+fn v5_storage_failure_is_reported_in_ack() {
+    for (qos, expected) in [
+        (1, "PUBACK #7 (quota exceeded)"),
+        (2, "PUBREC #7 (quota exceeded)"),
+    ] {
+        let mut client = v5().open();
+        client.publish("a", qos, 7);
+        assert_eq!(client.report_not_stored(7), expected);
+        // The error ack freed the packet ID, so this is a new message.
+        assert_eq!(client.publish("b", qos, 7), format!("inbound b q{qos} #7"));
+    }
+}

@@ -1,0 +1,108 @@
+//! Writes a single PUBLISH to a client, applying message expiry, the client's Maximum Packet Size
+//! and topic aliases.
+
+use quorate_model::retained::QoS;
+
+use super::aliases::OutboundAliases;
+use super::delivery::{Delivery, DropReason};
+use super::negotiated::NegotiatedLimits;
+use super::outbox::Outbox;
+use crate::codec::PublishHead;
+use crate::packet_id::PacketId;
+use crate::time::MonotonicTime;
+
+/// The state needed to send on one connection, borrowed while the session handles an input.
+pub(super) struct SendContext<'a, O> {
+    pub(super) now: MonotonicTime,
+    pub(super) negotiated: &'a NegotiatedLimits,
+    pub(super) outbox: &'a mut O,
+}
+
+impl<O: Outbox> SendContext<'_, O> {
+    /// Whether the message can be sent now without recording anything: QoS 0, no topic aliases and
+    /// room in the outbox.
+    pub(super) fn can_send_statelessly(&self, delivery: &Delivery<'_>) -> bool {
+        delivery.qos == QoS::AtMostOnce
+            && self.negotiated.max_outbound_aliases == 0
+            && self.outbox.has_room()
+    }
+
+    /// Writes one PUBLISH to the outbox, or returns why it was dropped. A retransmission
+    /// (`duplicate`) is sent even if the message has expired.
+    #[inline]
+    pub(super) fn transmit(
+        &mut self,
+        delivery: &Delivery<'_>,
+        packet_id: Option<PacketId>,
+        duplicate: bool,
+        aliases: &mut OutboundAliases,
+    ) -> Result<(), DropReason> {
+        let negotiated = self.negotiated;
+        let message = delivery.message;
+        let expires = message.meta.expires;
+        if delivery.expires() <= self.now && !duplicate {
+            return Err(DropReason::Expired);
+        }
+        let mut head = PublishHead {
+            version: negotiated.version,
+            duplicate: duplicate || delivery.is_redelivery,
+            qos: delivery.qos,
+            retain: delivery.retain,
+            topic: message.topic,
+            packet_id,
+            topic_alias: None,
+            expiry_s: remaining_expiry_s(expires, self.now),
+            subscription_ids: delivery.subscription_ids,
+            properties: message.properties,
+            payload_bytes: message.payload.len(),
+        };
+        if !negotiated.fits(&head) {
+            return Err(DropReason::TooLarge);
+        }
+        if negotiated.max_outbound_aliases > 0 {
+            apply_alias(&mut head, negotiated, aliases);
+        }
+        self.outbox.send_message(&head, message);
+        Ok(())
+    }
+}
+
+impl NegotiatedLimits {
+    fn fits(&self, head: &PublishHead<'_>) -> bool {
+        head.packet_bytes() <= self.max_packet_bytes as usize
+    }
+}
+
+/// Adds a topic alias to `head`, and omits the topic if the client already knows the alias. The
+/// alias property takes three bytes; if the packet then no longer fits, `head` is left unchanged.
+fn apply_alias(
+    head: &mut PublishHead<'_>,
+    negotiated: &NegotiatedLimits,
+    aliases: &mut OutboundAliases,
+) {
+    let original = *head;
+    let Some((alias, is_known)) =
+        aliases.get_or_assign(head.topic, negotiated.max_outbound_aliases)
+    else {
+        return;
+    };
+    head.topic_alias = Some(alias);
+    if is_known {
+        head.topic = "";
+    }
+    if !negotiated.fits(head) {
+        if !is_known {
+            aliases.undo_assign(original.topic);
+        }
+        *head = original;
+    }
+}
+
+/// The Message Expiry Interval to send: the remaining time in seconds, rounded up and at least 1.
+fn remaining_expiry_s(expires: MonotonicTime, now: MonotonicTime) -> Option<u32> {
+    if expires == MonotonicTime::NEVER {
+        return None;
+    }
+    let seconds = now.millis_until(expires).div_ceil(1000).max(1);
+    Some(u32::try_from(seconds).unwrap_or(u32::MAX))
+}

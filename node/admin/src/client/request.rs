@@ -1,0 +1,187 @@
+//! Sends one HTTP/1.1 request to the admin API over a fresh connection and reads the response, with
+//! limits on time and size.
+
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
+use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER};
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
+
+use super::{AdminClient, ClientError, Target};
+use crate::api::{Code, Problem};
+use crate::socket_path;
+
+/// Large enough for 1,000 history events or tens of thousands of nodes.
+const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
+
+struct RawResponse {
+    status: StatusCode,
+    has_retry_after: bool,
+    body: Bytes,
+}
+
+impl AdminClient {
+    /// Sends a request and returns the response body. A non-2xx status becomes an error.
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Vec<u8>>,
+        time_limit: Duration,
+    ) -> Result<Bytes, ClientError> {
+        let request = self.build_request(method, path, body)?;
+        let response = match timeout(time_limit, self.send(request)).await {
+            Ok(response) => response?,
+            Err(_) => {
+                return Err(ClientError::TimedOut {
+                    target: self.address(),
+                    after: time_limit,
+                });
+            }
+        };
+        if response.status.is_success() {
+            return Ok(response.body);
+        }
+        Err(ClientError::Problem(self.parse_problem(&response)))
+    }
+
+    /// Calls a health probe. Returns whether the status is 2xx, and the body in either case.
+    pub(super) async fn probe(
+        &self,
+        path: &str,
+        time_limit: Duration,
+    ) -> Result<(bool, String), ClientError> {
+        let request = self.build_request(Method::GET, path, None)?;
+        let response = timeout(time_limit, self.send(request)).await;
+        let response = response.map_err(|_| ClientError::TimedOut {
+            target: self.address(),
+            after: time_limit,
+        })??;
+        let text = String::from_utf8_lossy(&response.body).into_owned();
+        Ok((response.status.is_success(), text))
+    }
+
+    fn build_request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Vec<u8>>,
+    ) -> Result<Request<Full<Bytes>>, ClientError> {
+        let host = match &self.target {
+            Target::Unix(_) => "localhost",
+            Target::Tcp { authority } => authority,
+        };
+        Request::builder()
+            .method(method)
+            .uri(path)
+            .header(HOST, host)
+            .header(CONTENT_TYPE, "application/json")
+            .body(Full::from(body.unwrap_or_default()))
+            .map_err(|error| self.invalid_response(error))
+    }
+
+    async fn send(&self, request: Request<Full<Bytes>>) -> Result<RawResponse, ClientError> {
+        match &self.target {
+            Target::Unix(path) => {
+                socket_path::check_length(path)?;
+                let stream = UnixStream::connect(path).await;
+                let stream = stream.map_err(|error| self.target.connect_error(error))?;
+                self.send_over(stream, request).await
+            }
+            Target::Tcp { authority } => {
+                let stream = TcpStream::connect(authority).await;
+                let stream = stream.map_err(|error| self.target.connect_error(error))?;
+                self.send_over(stream, request).await
+            }
+        }
+    }
+
+    async fn send_over<S>(
+        &self,
+        stream: S,
+        request: Request<Full<Bytes>>,
+    ) -> Result<RawResponse, ClientError>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| self.invalid_response(error))?;
+        let read_response = async {
+            let response = sender
+                .send_request(request)
+                .await
+                .map_err(|error| self.invalid_response(error))?;
+            let (head, body) = response.into_parts();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+            Ok(RawResponse {
+                status: head.status,
+                has_retry_after: head.headers.contains_key(RETRY_AFTER),
+                body: body
+                    .map_err(|error| self.invalid_response(error))?
+                    .to_bytes(),
+            })
+        };
+        // The connection future performs the I/O and must be polled. Its result is ignored because
+        // the response future reports failures more precisely.
+        let drive_connection = async {
+            let _ = connection.await;
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            result = read_response => result,
+            () = drive_connection => Err(self.invalid_response("connection closed")),
+        }
+    }
+
+    /// Decodes an error response, falling back to its status if the body is not a `Problem`.
+    fn parse_problem(&self, response: &RawResponse) -> Problem {
+        serde_json::from_slice(&response.body).unwrap_or_else(|_| {
+            let code = Code::from_status(response.status, response.has_retry_after);
+            Problem::new(
+                code,
+                format!("{} returned {}", self.target, response.status),
+            )
+            .with_hint("check that this is a node's admin address")
+        })
+    }
+}
+
+impl Target {
+    fn connect_error(&self, source: io::Error) -> ClientError {
+        match (self, source.kind()) {
+            (Self::Unix(path), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
+                ClientError::NotRunning {
+                    socket: path.clone(),
+                }
+            }
+            (Self::Unix(path), ErrorKind::PermissionDenied) => ClientError::PermissionDenied {
+                socket: path.clone(),
+            },
+            (Self::Tcp { .. }, ErrorKind::ConnectionRefused) => ClientError::ConnectionRefused {
+                target: self.to_string(),
+            },
+            _ => ClientError::Unreachable {
+                target: self.to_string(),
+                source,
+            },
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unix(path) => path.display().fmt(formatter),
+            Self::Tcp { authority } => write!(formatter, "http://{authority}"),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The trait that a node implements to back the admin API.
+
+use futures::future::BoxFuture;
+
+use crate::api::{
+    ClusterStatus, CreateTokenRequest, DiscoveryStatus, HistoryEvent, JoinRequest, NewToken,
+    Operation, Problem, TokenInfo,
+};
+use crate::client_service::ClientService;
+use crate::metric::Metric;
+
+/// The future returned by a service method.
+pub type Reply<'a, T> = BoxFuture<'a, Result<T, Problem>>;
+
+/// The operations behind the admin API.
+///
+/// Each method must enforce its own timeout: the HTTP server waits for as long as the client does.
+pub trait AdminService: Send + Sync + 'static {
+    /// Returns the cluster status. Without a quorum it still succeeds, but is marked stale.
+    fn status(&self) -> Reply<'_, ClusterStatus>;
+
+    /// Returns the last `limit` membership events, oldest first.
+    fn history(&self, limit: u32) -> Reply<'_, Vec<HistoryEvent>>;
+
+    /// Removes a node that is down. Its node ID can never rejoin.
+    fn force_leave(&self, name: String) -> Reply<'_, ()>;
+
+    /// Creates a single-node cluster and waits until it has formed.
+    fn init(&self) -> Reply<'_, ()>;
+
+    /// Starts joining a cluster. Once this succeeds, [`AdminService::operation`] reports this join
+    /// and never an earlier operation.
+    fn join(&self, request: JoinRequest) -> Reply<'_, ()>;
+
+    /// Starts leaving the cluster. Progress is reported as for [`AdminService::join`].
+    fn leave(&self) -> Reply<'_, ()>;
+
+    /// Returns the running or most recent operation, or `None` if there has been none.
+    fn operation(&self) -> Reply<'_, Option<Operation>>;
+
+    /// Returns the status of core discovery, or `None` if the strategy is `manual`.
+    fn discovery(&self) -> Reply<'_, Option<DiscoveryStatus>>;
+
+    /// Enables or disables core discovery. The setting survives restarts.
+    fn set_discovery(&self, enabled: bool) -> Reply<'_, ()>;
+
+    fn create_token(&self, request: CreateTokenRequest) -> Reply<'_, NewToken>;
+
+    fn list_tokens(&self) -> Reply<'_, Vec<TokenInfo>>;
+
+    fn revoke_token(&self, id: String) -> Reply<'_, ()>;
+
+    /// Creates a new CA, which is trusted alongside the old one.
+    fn rotate_ca(&self) -> Reply<'_, ()>;
+
+    /// Stops trusting the old CA. Fails while a node's certificate still depends on it.
+    fn finish_ca_rotation(&self) -> Reply<'_, ()>;
+
+    fn clients(&self) -> &dyn ClientService;
+
+    /// Returns the checks that determine readiness. Must be served from memory, so that a probe
+    /// does not hang when the cluster does.
+    fn health(&self) -> Vec<HealthCheck>;
+
+    /// Returns the current metrics. Must be served from memory, like [`AdminService::health`].
+    fn metrics(&self) -> Vec<Metric>;
+}
+
+/// The result of one readiness check, shown as one line of `/readyz?verbose`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HealthCheck {
+    pub name: String,
+    pub ok: bool,
+    pub detail: Option<String>,
+}

@@ -1,0 +1,169 @@
+//! The production implementation of the `Platform` traits, through which cores and replicants
+//! access the disk, UDP sockets and randomness.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+
+use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
+#[cfg(debug_assertions)]
+use quorate_core::FaultPoint;
+use quorate_core::{DiskError, NodeIdentity, Platform};
+use quorate_core::{IoMode, SystemClock, WallClock};
+use quorate_model::ids::{NodeId, Timestamp};
+use quorate_raft_store::{Engine, SegmentEngine, SledEngine, StoreError, Tree};
+use quorate_replicant::{self as replicant, ReplicantIdentity};
+use ring::rand::{SecureRandom, SystemRandom};
+use socket2::{Domain, Protocol, Socket, Type};
+
+use crate::data_dir::DataDir;
+
+/// Requested size of the UDP socket buffers, which absorb bursts while the process is busy. The
+/// kernel may grant less.
+const SOCKET_BUFFER_BYTES: usize = 8 << 20;
+
+pub(crate) struct OsPlatform {
+    dir: DataDir,
+    /// Local address of the transport between nodes.
+    bind_address: SocketAddr,
+}
+
+impl OsPlatform {
+    pub(crate) const fn new(dir: DataDir, bind_address: SocketAddr) -> Self {
+        Self { dir, bind_address }
+    }
+}
+
+impl OsPlatform {
+    pub(crate) const fn dir(&self) -> &DataDir {
+        &self.dir
+    }
+}
+
+impl Platform for OsPlatform {
+    fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
+        self.dir.load_identity(NodeIdentity::decode)
+    }
+
+    fn save_identity(&self, identity: &NodeIdentity) -> Result<(), DiskError> {
+        self.dir.save_identity(&identity.encode())
+    }
+
+    fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
+        let engine = SledEngine::open(&self.dir.store_path(node))?;
+        // Only a brand-new store may get an empty message log; otherwise a lost log would go
+        // unnoticed.
+        if engine.last(Tree::Meta)?.is_none() {
+            SegmentEngine::reserve_shards(&self.dir.message_log_path(node))?;
+        }
+        Ok(Arc::new(engine))
+    }
+
+    fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
+        let engines = SegmentEngine::open_shards(&self.dir.message_log_path(node), shards)?;
+        let engines = engines
+            .into_iter()
+            .map(|engine| Arc::new(engine) as Arc<dyn Engine>);
+        Ok(engines.collect())
+    }
+
+    fn has_store(&self, node: NodeId) -> bool {
+        SledEngine::exists(&self.dir.store_path(node))
+    }
+
+    fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
+        self.dir.discard_stores_except(node)
+    }
+
+    fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        udp_socket(self.bind_address)
+    }
+
+    fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        ephemeral_socket(self.bind_address)
+    }
+
+    fn io_mode(&self) -> IoMode {
+        IoMode::Thread
+    }
+
+    fn random(&self) -> u128 {
+        random()
+    }
+
+    fn free_disk_bytes(&self) -> Option<u64> {
+        let disk = rustix::fs::statvfs(self.dir.path()).ok()?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// In debug builds, tests simulate a crash at the fault point named by `CRASH_QUORATE_AT`.
+    #[cfg(debug_assertions)]
+    fn fault_point(&self, point: FaultPoint) {
+        if std::env::var("CRASH_QUORATE_AT").is_ok_and(|name| name == format!("{point:?}")) {
+            std::process::abort();
+        }
+    }
+}
+
+impl replicant::Platform for OsPlatform {
+    fn load_identity(&self) -> Result<Option<ReplicantIdentity>, replicant::DiskError> {
+        let identity = self.dir.load_identity(ReplicantIdentity::decode);
+        identity.map_err(|error| replicant::DiskError(error.to_string()))
+    }
+
+    fn save_identity(&self, identity: &ReplicantIdentity) -> Result<(), replicant::DiskError> {
+        let result = self.dir.save_identity(&identity.encode());
+        result.map_err(|error| replicant::DiskError(error.to_string()))
+    }
+
+    fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        udp_socket(self.bind_address)
+    }
+
+    fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        ephemeral_socket(self.bind_address)
+    }
+
+    fn random(&self) -> u128 {
+        random()
+    }
+
+    fn now(&self) -> Timestamp {
+        SystemClock.now()
+    }
+}
+
+fn random() -> u128 {
+    let mut bytes = [0; 16];
+    match SystemRandom::new().fill(&mut bytes) {
+        Ok(()) => u128::from_ne_bytes(bytes),
+        Err(_) => panic!("the system random number generator failed; cannot generate IDs"),
+    }
+}
+
+/// Binds an ephemeral port in the same address family as `bind_address`.
+fn ephemeral_socket(bind_address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    udp_socket(match bind_address {
+        SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+        SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
+    })
+}
+
+/// Binds a UDP socket. The unspecified IPv6 address is bound dual-stack.
+fn udp_socket(address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::DGRAM,
+        Some(Protocol::UDP),
+    )?;
+    if let SocketAddr::V6(address) = address {
+        socket.set_only_v6(!address.ip().is_unspecified())?;
+    }
+    // Best effort: a smaller buffer only drops datagrams sooner, and QUIC retransmits them.
+    let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
+    let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
+    let with_address =
+        |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
+    socket.bind(&address.into()).map_err(with_address)?;
+    TokioRuntime.wrap_udp_socket(UdpSocket::from(socket))
+}

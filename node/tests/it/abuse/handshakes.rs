@@ -1,0 +1,258 @@
+//! Tests of TLS and WebSocket handshakes that stall, never end, or arrive in thousands. The node
+//! must stay within its memory limit and keep serving other clients.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+
+use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::version::Version;
+use rcgen::{CertifiedKey, generate_simple_self_signed};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use super::client::{encode_packet, tcp_connect};
+use super::target_node::{BASE_GROWTH_MB, TargetNode, cap_connections, loopback};
+use crate::support::load::quick_or_full;
+use crate::support::ports::free_port;
+use crate::support::wait::WAIT_TIMEOUT;
+
+const THREADS: usize = 4;
+
+fn handshake_count() -> usize {
+    quick_or_full(300, 3_000)
+}
+
+fn stalled_connection_count() -> usize {
+    quick_or_full(200, 1_000)
+}
+
+/// A node under test with TLS, WebSocket and secure WebSocket listeners.
+struct Fixture {
+    target: TargetNode,
+    tls: SocketAddr,
+    ws: SocketAddr,
+    wss: SocketAddr,
+    tls_config: Arc<ClientConfig>,
+}
+
+impl Fixture {
+    /// Starts the node with `first_packet_timeout` set on every listener.
+    fn start(first_packet_timeout: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let CertifiedKey { cert, signing_key } =
+            generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let (cert_file, key_file) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        fs::write(&cert_file, cert.pem()).unwrap();
+        fs::write(&key_file, signing_key.serialize_pem()).unwrap();
+        let [tls, ws, wss] = [(); 3].map(|()| loopback(free_port()));
+        let mut settings = vec![format!(
+            "listeners.tcp.default.first_packet_timeout={first_packet_timeout}"
+        )];
+        for (kind, address) in [("tls", tls), ("ws", ws), ("wss", wss)] {
+            settings.push(format!("listeners.{kind}.default.bind={address}"));
+            settings.push(format!(
+                "listeners.{kind}.default.first_packet_timeout={first_packet_timeout}"
+            ));
+            if kind != "ws" {
+                settings.push(format!(
+                    "listeners.{kind}.default.cert={}",
+                    cert_file.display()
+                ));
+                settings.push(format!(
+                    "listeners.{kind}.default.key={}",
+                    key_file.display()
+                ));
+            }
+        }
+        let tls_config = client_config(cert.der());
+        let target = TargetNode::start_in(dir, settings);
+        let mut fixture = Self {
+            target,
+            tls,
+            ws,
+            wss,
+            tls_config,
+        };
+        fixture.assert_serves();
+        fixture.target.reset_baseline();
+        fixture
+    }
+
+    /// Asserts that well-behaved clients are served on every listener.
+    fn assert_serves(&mut self) {
+        self.target.assert_serves();
+        let mut stream = self.tls_connect(self.tls).unwrap();
+        let connect = Connect::new(Version::V5, "by-tls");
+        stream
+            .write_all(&encode_packet(Version::V5, &Packet::Connect(connect)))
+            .unwrap();
+        let mut connack = [0; 4];
+        stream.read_exact(&mut connack).unwrap();
+        assert_eq!((connack[0], connack[3]), (0x20, 0));
+        for address in [self.ws, self.wss] {
+            let mut response = [0; 12];
+            if address == self.wss {
+                let mut stream = self.tls_connect(address).unwrap();
+                stream.write_all(&upgrade_request("")).unwrap();
+                stream.read_exact(&mut response).unwrap();
+            } else {
+                let mut stream = connect_to(address);
+                stream.write_all(&upgrade_request("")).unwrap();
+                stream.read_exact(&mut response).unwrap();
+            }
+            assert_eq!(&response, b"HTTP/1.1 101");
+        }
+    }
+
+    /// Connects and completes the client side of a TLS handshake.
+    fn tls_connect(
+        &self,
+        address: SocketAddr,
+    ) -> std::io::Result<StreamOwned<ClientConnection, TcpStream>> {
+        let mut stream =
+            StreamOwned::new(new_tls_connection(&self.tls_config), connect_to(address));
+        while stream.conn.is_handshaking() {
+            stream.conn.complete_io(&mut stream.sock)?;
+        }
+        Ok(stream)
+    }
+
+    /// Opens connections that send `initial_bytes` and then stall, and checks that the node closes
+    /// them and grows by less than `limit_mb`.
+    fn check_stalled(
+        mut self,
+        attack: &str,
+        address: SocketAddr,
+        initial_bytes: &[u8],
+        limit_mb: u64,
+    ) {
+        let streams: Vec<TcpStream> = (0..cap_connections(stalled_connection_count()))
+            .map(|_| {
+                let mut stream = connect_to(address);
+                stream.write_all(initial_bytes).unwrap();
+                stream
+            })
+            .collect();
+        self.assert_serves();
+        // The node must close the connections without help from the clients.
+        self.target.wait_connections_closed();
+        self.assert_serves();
+        self.target.assert_growth_below(attack, limit_mb);
+        drop(streams);
+    }
+}
+
+fn connect_to(address: SocketAddr) -> TcpStream {
+    let stream = tcp_connect(address);
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream
+}
+
+fn client_config(trusted_cert: &CertificateDer<'_>) -> Arc<ClientConfig> {
+    let mut roots = RootCertStore::empty();
+    roots.add(trusted_cert.clone().into_owned()).unwrap();
+    let config = ClientConfig::builder().with_root_certificates(roots);
+    Arc::new(config.with_no_client_auth())
+}
+
+fn new_tls_connection(config: &Arc<ClientConfig>) -> ClientConnection {
+    let server_name = ServerName::try_from("127.0.0.1").unwrap();
+    ClientConnection::new(Arc::clone(config), server_name).unwrap()
+}
+
+fn client_hello(config: &Arc<ClientConfig>) -> Vec<u8> {
+    let mut hello = Vec::new();
+    new_tls_connection(config).write_tls(&mut hello).unwrap();
+    hello
+}
+
+/// Builds a WebSocket upgrade request with `extra_headers` appended.
+fn upgrade_request(extra_headers: &str) -> Vec<u8> {
+    format!(
+        "GET /mqtt HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\
+         Sec-WebSocket-Protocol: mqtt\r\n{extra_headers}\r\n"
+    )
+    .into_bytes()
+}
+
+#[test]
+fn partial_client_hello_times_out() {
+    let fixture = Fixture::start("4s");
+    let hello = client_hello(&fixture.tls_config);
+    let (address, half) = (fixture.tls, &hello[..hello.len() / 2]);
+    fixture.check_stalled("partial ClientHello", address, half, BASE_GROWTH_MB + 16);
+}
+
+/// The node has sent its ServerHello, so it holds the full handshake state while it waits.
+#[test]
+fn handshake_stalled_after_client_hello_times_out() {
+    let fixture = Fixture::start("8s");
+    let hello = client_hello(&fixture.tls_config);
+    let address = fixture.tls;
+    fixture.check_stalled(
+        "stalled after ClientHello",
+        address,
+        &hello,
+        BASE_GROWTH_MB + 48,
+    );
+}
+
+#[test]
+fn partial_websocket_upgrade_times_out() {
+    let fixture = Fixture::start("4s");
+    let request = upgrade_request("");
+    let (address, half) = (fixture.ws, &request[..request.len() / 2]);
+    fixture.check_stalled("partial upgrade request", address, half, BASE_GROWTH_MB);
+}
+
+/// The node rejects 4 MB of HTTP headers. It then briefly reads and discards further input, so that
+/// the error response reaches the client.
+#[test]
+fn endless_http_headers_are_rejected() {
+    let mut fixture = Fixture::start("4s");
+    let header_lines = "X-Endless: and on\r\n".repeat(1_000);
+    let request = upgrade_request("");
+    for _ in 0..quick_or_full(10, 50) {
+        let mut stream = connect_to(fixture.ws);
+        let _ = stream.write_all(&request[..request.len() - 2]);
+        let _ = (0..200).all(|_| stream.write_all(header_lines.as_bytes()).is_ok());
+        let mut response = Vec::new();
+        // The node may reset the connection while headers are still in transit.
+        if stream.read_to_end(&mut response).is_ok() {
+            assert!(response.starts_with(b"HTTP/1.1 4"), "{response:?}");
+        }
+    }
+    fixture.assert_serves();
+    fixture.target.wait_connections_closed();
+    fixture
+        .target
+        .assert_growth_below("endless HTTP headers", BASE_GROWTH_MB);
+}
+
+#[test]
+fn thousands_of_tls_handshakes_use_bounded_memory() {
+    let mut fixture = Fixture::start("8s");
+    let shared_fixture = &fixture;
+    std::thread::scope(|scope| {
+        for thread in 0..THREADS {
+            let address = if thread % 2 == 0 {
+                shared_fixture.tls
+            } else {
+                shared_fixture.wss
+            };
+            scope.spawn(move || {
+                for _ in 0..handshake_count() / THREADS {
+                    drop(shared_fixture.tls_connect(address).unwrap());
+                }
+            });
+        }
+    });
+    fixture.assert_serves();
+    fixture.target.wait_connections_closed();
+    fixture
+        .target
+        .assert_growth_below("TLS handshake flood", BASE_GROWTH_MB);
+}

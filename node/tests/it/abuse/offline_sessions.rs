@@ -1,0 +1,145 @@
+//! Tests of persistent sessions whose clients stay offline while messages accumulate: the backlog
+//! quota drops the oldest messages, and operators can find and drop the largest backlog.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::Duration;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::version::Version;
+
+use super::client::{Client, message};
+use super::target_node::TargetNode;
+use crate::support::wait::wait_until;
+
+const VERSION: Version = Version::V3_1_1;
+const PUBLISHERS: usize = 3;
+const MESSAGES: usize = 60;
+/// The number of messages that fit in a session's backlog quota.
+const BACKLOG_LIMIT: usize = 10;
+
+#[test]
+fn backlog_message_quota_keeps_newest_messages() {
+    let quota_setting = format!("sessions.max_backlog_messages={BACKLOG_LIMIT}");
+    check_backlog_quota(&quota_setting);
+}
+
+#[test]
+fn backlog_byte_quota_keeps_newest_messages() {
+    // With its topic and metadata, each message takes between 1,000 and 1,080 bytes.
+    let quota_setting = format!("sessions.max_backlog_bytes={}", 1_080 * BACKLOG_LIMIT);
+    check_backlog_quota(&quota_setting);
+}
+
+#[test]
+fn operator_can_find_and_drop_largest_backlog() {
+    let target = TargetNode::start(&[]);
+    // This session lags as far behind the log as `reader`, but no message matches its filter.
+    disconnect(persistent_subscriber(&target, "early", "never"));
+    disconnect(persistent_subscriber(&target, "reader", "news/#"));
+    let _member = persistent_subscriber(&target, "worker", "$share/workers/jobs");
+    let mut publisher = Client::connect(target.mqtt_address, VERSION, "publisher");
+    publisher.send(&Packet::Publish(message("news/x", QoS::AtLeastOnce, b"x")));
+    assert_eq!(publisher.expect_packet().first_byte, 0x40);
+    let list_sessions = |arguments: &[&str]| {
+        let output = target
+            .node
+            .run_cli(&[&["session", "list"], arguments].concat());
+        assert_eq!(output.code, 0, "{output:?}");
+        let rows = output.stdout.lines().skip(1);
+        let ids_and_states =
+            rows.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" "));
+        ids_and_states.collect::<Vec<_>>()
+    };
+    wait_until("the largest backlog is listed first", || {
+        let sessions = list_sessions(&["--by-backlog", "--limit", "1"]);
+        (sessions == ["reader offline"])
+            .then_some(())
+            .ok_or(format!("{sessions:?}"))
+    });
+    let drop_output = target.node.run_cli(&["session", "drop", "reader"]);
+    assert_eq!(drop_output.code, 0, "{drop_output:?}");
+    let sessions = list_sessions(&[]);
+    assert_eq!(
+        sessions[..2],
+        ["$share/workers/jobs group", "early offline"]
+    );
+    assert!(
+        !sessions.contains(&"reader offline".to_owned()),
+        "{sessions:?}"
+    );
+}
+
+fn persistent_connect(id: &str) -> Connect<'_> {
+    let mut connect = Connect::new(VERSION, id);
+    connect.clean_start = false;
+    connect
+}
+
+fn persistent_subscriber(target: &TargetNode, id: &str, filter: &str) -> Client {
+    let mut client = Client::open(target.mqtt_address, VERSION);
+    client.send(&Packet::Connect(persistent_connect(id)));
+    client.expect_accepted();
+    client.subscribe_to(filter, QoS::AtLeastOnce);
+    client
+}
+
+/// Sends DISCONNECT and waits for the node to close the connection.
+fn disconnect(mut client: Client) {
+    client.try_send(&[0xe0, 0]).unwrap();
+    assert!(client.receive().is_none());
+}
+
+/// Checks that the quota drops the oldest messages first, across several publishers.
+#[track_caller]
+fn check_backlog_quota(quota_setting: &str) {
+    let target = TargetNode::start(&[quota_setting]);
+    disconnect(persistent_subscriber(&target, "offline", "news/#"));
+
+    let publishers = (0..PUBLISHERS).map(|number| {
+        let id = format!("publisher-{number}");
+        Client::connect(target.mqtt_address, VERSION, &id)
+    });
+    let mut publishers: Vec<Client> = publishers.collect();
+    let mut publish = |number: usize| {
+        // Messages in different shards are ordered by their timestamps, which count milliseconds.
+        thread::sleep(Duration::from_millis(2));
+        let payload = format!("{number:>1000}");
+        let article = message("news/of/today", QoS::AtLeastOnce, payload.as_bytes());
+        let publisher = &mut publishers[number % PUBLISHERS];
+        publisher.send(&Packet::Publish(article));
+        assert_eq!(publisher.expect_packet().first_byte, 0x40);
+    };
+    (0..MESSAGES).for_each(&mut publish);
+    let expected_drops = (MESSAGES - BACKLOG_LIMIT) as u64;
+    wait_until("the oldest messages are dropped", || {
+        let dropped_total = target.node.metric("quorate_message_log_dropped_total");
+        (dropped_total == expected_drops)
+            .then_some(())
+            .ok_or(dropped_total.to_string())
+    });
+
+    let mut resumed = Client::open(target.mqtt_address, VERSION);
+    resumed.send(&Packet::Connect(persistent_connect("offline")));
+    let connack = resumed.expect_packet();
+    // CONNACK with Session Present set.
+    assert_eq!((connack.first_byte, &connack.body[..]), (0x20, &[1, 0][..]));
+    // Published after the reconnect, so that the quota cannot drop another message.
+    publish(MESSAGES);
+    // Each publisher's messages arrive in order, so an old message that survived the quota would be
+    // among these.
+    let received_numbers = (0..=BACKLOG_LIMIT).map(|_| {
+        let received = resumed.expect_packet();
+        let Packet::Publish(publish) = received.packet(VERSION) else {
+            panic!("expected a PUBLISH, got {received:?}");
+        };
+        let number = std::str::from_utf8(publish.payload).unwrap();
+        number.trim_start().parse().unwrap()
+    });
+    let received_numbers: BTreeSet<usize> = received_numbers.collect();
+    assert_eq!(
+        received_numbers,
+        (MESSAGES - BACKLOG_LIMIT..=MESSAGES).collect()
+    );
+}

@@ -1,0 +1,153 @@
+//! Tests of clients that declare a large packet length but send only the start of the packet. The
+//! node's memory use must depend on the bytes received, not on the declared length.
+
+use crate::support::load::quick_or_full;
+use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::version::Version;
+
+use super::client::{Client, encode_packet};
+use super::target_node::{BASE_GROWTH_MB, TargetNode};
+
+/// The number of bytes sent of each packet.
+const SENT_BYTES: usize = 4 * 1024;
+/// The largest Remaining Length that MQTT can encode, 256 MB.
+const MAX_REMAINING_LENGTH: [u8; 4] = [0xff, 0xff, 0xff, 0x7f];
+const PACKET_TOO_LARGE: u8 = 0x95;
+const QUOTA_EXCEEDED: u8 = 0x97;
+/// The encoded Remaining Length of a packet just within the 1 MB size limit.
+const REMAINING_LENGTH_1_MB: [u8; 3] = [0xfb, 0xff, 0x3f];
+
+fn connection_count() -> usize {
+    quick_or_full(500, 5_000)
+}
+
+/// Builds the first `SENT_BYTES` of a packet, padding `body_start` with zeros.
+fn partial_packet(first_byte: u8, remaining_length: &[u8], body_start: &[u8]) -> Vec<u8> {
+    let mut bytes = [&[first_byte], remaining_length, body_start].concat();
+    bytes.resize(SENT_BYTES, 0);
+    bytes
+}
+
+/// Connects `count` clients. All CONNECTs are sent before any CONNACK is awaited, so that the
+/// cluster can commit them in batches.
+fn connect_clients(target: &TargetNode, count: usize) -> Vec<Client> {
+    let streams = target.open_connections(count).into_iter();
+    let mut clients: Vec<Client> = streams
+        .map(|stream| Client::from_stream(stream, Version::V5))
+        .collect();
+    for (client, number) in clients.iter_mut().zip(0..) {
+        let id = format!("partial-{number}");
+        client.send(&Packet::Connect(Connect::new(Version::V5, &id)));
+    }
+    for client in &mut clients {
+        client.expect_accepted();
+    }
+    clients
+}
+
+#[test]
+fn connect_declaring_256_mb_is_rejected() {
+    let mut target = TargetNode::start(&[]);
+    let connect = encode_packet(
+        Version::V5,
+        &Packet::Connect(Connect::new(Version::V5, "c")),
+    );
+    let bytes = partial_packet(0x10, &MAX_REMAINING_LENGTH, &connect[2..]);
+    let streams = target.open_connections(connection_count());
+    let clients = streams.into_iter().map(|stream| {
+        let mut client = Client::from_stream(stream, Version::V5);
+        let _ = client.try_send(&bytes);
+        client
+    });
+    let mut clients: Vec<Client> = clients.collect();
+    for client in &mut clients {
+        assert_eq!(client.expect_close(), None);
+    }
+    target.assert_serves();
+    target.assert_growth_below("CONNECT declaring 256 MB", 64);
+}
+
+/// None of the packet is buffered. Each connected client still costs about 4 KB, for its session
+/// and for its client ID in the cluster state, the Raft log and the store.
+#[test]
+fn publish_declaring_256_mb_is_rejected() {
+    let mut target = TargetNode::start(&[]);
+    let mut clients = connect_clients(&target, connection_count());
+    let bytes = partial_packet(0x30, &MAX_REMAINING_LENGTH, &[0, 1, b't', 0]);
+    for client in &mut clients {
+        let _ = client.try_send(&bytes);
+    }
+    for client in &mut clients {
+        assert_eq!(client.expect_close(), Some(PACKET_TOO_LARGE));
+    }
+    target.assert_serves();
+    target.assert_growth_below("PUBLISH declaring 256 MB", BASE_GROWTH_MB + 20);
+}
+
+/// A partial packet of an allowed size is buffered in at most twice the bytes received.
+#[test]
+fn partial_publish_costs_only_the_bytes_received() {
+    let mut target = TargetNode::start(&[]);
+    let mut clients = connect_clients(&target, connection_count());
+    let bytes = partial_packet(0x30, &REMAINING_LENGTH_1_MB, &[0, 1, b't', 0]);
+    for client in &mut clients {
+        client.try_send(&bytes).unwrap();
+    }
+    target.assert_serves();
+    let sent_mb = (clients.len() * SENT_BYTES) as u64 / (1024 * 1024);
+    target.assert_growth_below(
+        "partial PUBLISH declaring 1 MB",
+        BASE_GROWTH_MB + 20 + 2 * sent_mb,
+    );
+    drop(clients);
+    target.wait_connections_closed();
+    target.assert_serves();
+}
+
+/// All partial packets share one memory limit. Above it, the clients with the largest buffers are
+/// disconnected with Quota Exceeded.
+#[test]
+fn partial_packet_limit_disconnects_largest_holders() {
+    const LIMIT_MB: u64 = 8;
+    const SENT_KB: usize = 900;
+    let setting = format!("mqtt.max_partial_packet_bytes={LIMIT_MB}MB");
+    let mut target = TargetNode::start(&[&setting]);
+    let mut clients = connect_clients(&target, 60);
+    let mut bytes = partial_packet(0x30, &REMAINING_LENGTH_1_MB, &[0, 1, b't', 0]);
+    bytes.resize(SENT_KB * 1024, 0);
+    for client in &mut clients {
+        let _ = client.try_send(&bytes);
+    }
+    // Completing a packet frees capacity for data that the node has not read yet, so first wait
+    // until it has read enough to disconnect the excess clients.
+    let max_clients = LIMIT_MB as usize * 1024 / SENT_KB;
+    target.wait_clients_at_most(max_clients);
+    // The remaining clients complete their packet and send a PINGREQ, which must be answered.
+    let mut remainder = vec![0; 4 + 0xf_fffb - bytes.len()];
+    remainder.extend([0xc0, 0]);
+    let mut served_count = 0;
+    for client in &mut clients {
+        let _ = client.try_send(&remainder);
+        match client.receive() {
+            Some(received) if received.first_byte == 0xd0 => served_count += 1,
+            Some(received) => {
+                assert_eq!(
+                    (received.first_byte, received.body[0]),
+                    (0xe0, QUOTA_EXCEEDED)
+                );
+            }
+            // The connection was reset while the client was still sending, so the DISCONNECT was
+            // lost.
+            None => {}
+        }
+    }
+    assert!(
+        (1..=max_clients).contains(&served_count),
+        "{served_count} clients were served"
+    );
+    target.assert_serves();
+    target.assert_growth_below(
+        "60 partial packets of 900 KB",
+        BASE_GROWTH_MB + 2 * LIMIT_MB,
+    );
+}

@@ -1,0 +1,77 @@
+//! Tests that a client that floods the node with retained topics is limited by
+//! `mqtt.max_retained_messages`, and that rejected messages use no memory.
+
+use crate::support::load::quick_or_full;
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Packet, Publish};
+use quorate_mqtt::version::Version;
+
+use super::client::{Client, encode_packet, message, packet_id};
+use super::target_node::{BASE_GROWTH_MB, TargetNode};
+
+const MAX_RETAINED: usize = 10_000;
+/// Messages sent before waiting for their PUBACKs; below the node's Receive Maximum.
+const BATCH_SIZE: usize = 1_000;
+const QUOTA_EXCEEDED: u8 = 0x97;
+
+fn topic_count() -> usize {
+    quick_or_full(30_000, 1_000_000)
+}
+
+/// Publishes retained messages to `topics` distinct topics and returns how many were accepted.
+fn publish_all(client: &mut Client, topics: usize) -> usize {
+    let mut accepted = 0;
+    let mut bytes = Vec::new();
+    for batch_start in (0..topics).step_by(BATCH_SIZE) {
+        bytes.clear();
+        for number in 0..BATCH_SIZE {
+            let topic = format!("retained/{}", batch_start + number);
+            let publish = Publish {
+                retain: true,
+                packet_id: Some(packet_id(1 + number as u16)),
+                ..message(&topic, QoS::AtLeastOnce, b"kept")
+            };
+            bytes.extend(encode_packet(client.version, &Packet::Publish(publish)));
+        }
+        client.try_send(&bytes).unwrap();
+        for _ in 0..BATCH_SIZE {
+            let ack = client.expect_packet();
+            assert_eq!(ack.first_byte, 0x40);
+            match ack.body.get(2).copied().unwrap_or_default() {
+                QUOTA_EXCEEDED => {}
+                reason => {
+                    assert!(reason < 0x80, "unexpected reason code {reason:x}");
+                    accepted += 1;
+                }
+            }
+        }
+    }
+    accepted
+}
+
+#[test]
+fn retained_topics_beyond_the_quota_use_no_memory() {
+    let setting = format!("mqtt.max_retained_messages={MAX_RETAINED}");
+    let mut target = TargetNode::start_cpu_heavy(&[&setting]);
+    let mut client = Client::connect(target.mqtt_address, Version::V5, "hoarder");
+    assert_eq!(publish_all(&mut client, topic_count()), MAX_RETAINED);
+    target.assert_serves();
+    // Each stored message takes about 1 KB across the cluster state, the Raft log and the store.
+    target.assert_growth_below("retained topics", BASE_GROWTH_MB + 10);
+    // At the quota, an existing retained message can still be replaced, deleted and set again.
+    let last_topic = format!("retained/{}", MAX_RETAINED - 1);
+    for payload in [&b"other"[..], b"", b"again"] {
+        let publish = Publish {
+            retain: true,
+            ..message(&last_topic, QoS::AtLeastOnce, payload)
+        };
+        client.send(&Packet::Publish(publish));
+        assert!(
+            client
+                .expect_packet()
+                .body
+                .get(2)
+                .is_none_or(|reason| *reason < 0x80)
+        );
+    }
+}

@@ -1,0 +1,190 @@
+//! Tests of clients that never read from their socket. The node must apply backpressure or limit
+//! their queues instead of buffering without bound.
+
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::num::NonZeroU16;
+use std::time::Duration;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, Packet, Publish};
+use quorate_mqtt::version::Version;
+use socket2::{Domain, Socket, Type};
+
+use super::client::{Client, encode_packet, message, packet_id};
+use super::target_node::{BASE_GROWTH_MB, TargetNode};
+use crate::support::load::quick_or_full;
+use crate::support::wait::WAIT_TIMEOUT;
+
+const MB: usize = 1024 * 1024;
+/// A write that makes no progress for this long means that the node has stopped reading.
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Far more than the socket buffers hold: 4 MB at the sender, plus the small receive buffer.
+const FLOOD_MB: usize = 48;
+
+/// Connects with a 4 KB receive buffer, so that the kernel absorbs little unread data.
+fn connect_with_small_buffer(address: SocketAddr) -> TcpStream {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.set_recv_buffer_size(4 * 1024).unwrap();
+    socket.connect(&address.into()).unwrap();
+    let stream = TcpStream::from(socket);
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream
+}
+
+/// Publishes without reading until the node stops accepting data or `FLOOD_MB` is reached, and
+/// returns the bytes sent. Minimal messages cause the most acknowledgements per byte.
+fn publish_without_reading(address: SocketAddr, qos: QoS) -> usize {
+    let mut client = Client::from_stream(connect_with_small_buffer(address), Version::V3_1_1);
+    client.send(&Packet::Connect(Connect::new(
+        Version::V3_1_1,
+        "non-reader",
+    )));
+    client.expect_accepted();
+    let stream = client.stream;
+    stream.set_write_timeout(Some(WRITE_STALL_TIMEOUT)).unwrap();
+    let mut chunk = Vec::new();
+    for number in 1..=u16::MAX {
+        let publish = Publish {
+            packet_id: Some(packet_id(number)),
+            ..message("t", qos, b"")
+        };
+        chunk.extend(encode_packet(Version::V3_1_1, &Packet::Publish(publish)));
+    }
+    let mut sent = 0;
+    while sent < FLOOD_MB * MB {
+        let offset = sent % chunk.len();
+        match (&stream).write(&chunk[offset..]) {
+            Ok(written) => sent += written,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return sent,
+            Err(error) => panic!("write failed after {sent} bytes: {error}"),
+        }
+    }
+    sent
+}
+
+#[track_caller]
+fn check_non_reading_publisher(qos: QoS) {
+    let mut target = TargetNode::start_cpu_heavy(&[]);
+    let sent = publish_without_reading(target.mqtt_address, qos);
+    println!("{qos:?}: the node accepted {sent} bytes");
+    assert!(sent < FLOOD_MB * MB, "the node never stopped reading");
+    target.assert_serves();
+    target.wait_connections_closed();
+    target.assert_growth_below("a publisher that never reads", BASE_GROWTH_MB);
+}
+
+#[test]
+fn qos_1_publisher_that_never_reads_gets_backpressure() {
+    check_non_reading_publisher(QoS::AtLeastOnce);
+}
+
+#[test]
+fn qos_2_publisher_that_never_reads_gets_backpressure() {
+    check_non_reading_publisher(QoS::ExactlyOnce);
+}
+
+/// Floods subscribers that never read. The node queues at most 1 MB for each of them, excluding
+/// messages in flight.
+#[track_caller]
+fn check_non_reading_subscribers(qos: QoS) {
+    const SUBSCRIBERS: usize = 10;
+    const PAYLOAD: [u8; 1000] = [b'x'; 1000];
+    const BATCH_SIZE: usize = 500;
+    let mut target = TargetNode::start_cpu_heavy(&[]);
+    let subscribers: Vec<Client> = (0..SUBSCRIBERS)
+        .map(|number| {
+            let version = [Version::V3_1_1, Version::V5][number % 2];
+            let mut client =
+                Client::from_stream(connect_with_small_buffer(target.mqtt_address), version);
+            let client_id = format!("non-reader-{number}");
+            let mut connect = Connect::new(version, &client_id);
+            // Cover both clean and persistent sessions.
+            connect.clean_start = number % 4 < 2;
+            connect.session_expiry_s = version.is_v5().then_some(60);
+            client.send(&Packet::Connect(connect));
+            client.expect_accepted();
+            client.subscribe_to("flood", qos);
+            client
+        })
+        .collect();
+    let mut publisher = Client::connect(target.mqtt_address, Version::V3_1_1, "publisher");
+    for _ in 0..quick_or_full(10_000, 30_000) / BATCH_SIZE {
+        let mut bytes = Vec::new();
+        for number in 1..=BATCH_SIZE {
+            let mut publish = message("flood", qos, &PAYLOAD);
+            publish.packet_id = publish.packet_id.map(|_| packet_id(number as u16));
+            bytes.extend(encode_packet(Version::V3_1_1, &Packet::Publish(publish)));
+        }
+        // The PINGRESP shows that the node has read the whole batch.
+        bytes.extend(encode_packet(Version::V3_1_1, &Packet::PingReq));
+        publisher.try_send(&bytes).unwrap();
+        let expected_acks = if qos == QoS::AtMostOnce {
+            0
+        } else {
+            BATCH_SIZE
+        };
+        let received: Vec<u8> = (0..=expected_acks)
+            .map(|_| publisher.expect_packet().first_byte)
+            .collect();
+        let puback_count = received
+            .iter()
+            .filter(|first_byte| **first_byte == 0x40)
+            .count();
+        assert_eq!(puback_count, expected_acks);
+    }
+    target.assert_serves();
+    let mb_per_subscriber = 3;
+    let attack = format!("{SUBSCRIBERS} subscribers that never read, {qos:?}");
+    target.assert_growth_below(
+        &attack,
+        BASE_GROWTH_MB + SUBSCRIBERS as u64 * mb_per_subscriber,
+    );
+    drop(subscribers);
+    drop(publisher);
+    target.wait_connections_closed();
+}
+
+#[test]
+fn qos_0_subscribers_that_never_read_use_bounded_memory() {
+    check_non_reading_subscribers(QoS::AtMostOnce);
+}
+
+#[test]
+fn qos_1_subscribers_that_never_read_use_bounded_memory() {
+    check_non_reading_subscribers(QoS::AtLeastOnce);
+}
+
+/// With a topic alias, an 8-byte PUBLISH stands for a 64 KB topic, so the node's output is far
+/// larger than its input.
+#[test]
+fn topic_alias_amplification_uses_bounded_memory() {
+    let mut target =
+        TargetNode::start_cpu_heavy(&["mqtt.max_topic_levels=65535", "broker.threads=4"]);
+    let long_topic = "t".repeat(65_535);
+    let mut subscribers: Vec<_> = (0..8)
+        .map(|number| {
+            let client_id = format!("subscriber-{number}");
+            let mut subscriber = Client::connect(target.mqtt_address, Version::V5, &client_id);
+            subscriber.subscribe_to(&long_topic, QoS::AtMostOnce);
+            subscriber
+        })
+        .collect();
+    for first_byte in [0x30, 0x31] {
+        let mut client = Client::connect(target.mqtt_address, Version::V5, "publisher");
+        let define_alias = Publish {
+            topic_alias: NonZeroU16::new(1),
+            ..message(&long_topic, QoS::AtMostOnce, b"")
+        };
+        client.send(&Packet::Publish(define_alias));
+        // An empty PUBLISH that carries only topic alias 1.
+        let bytes = [first_byte, 6, 0, 0, 3, 0x23, 0, 1].repeat(quick_or_full(4_000, 20_000));
+        client.try_send(&bytes).unwrap();
+        client.send(&Packet::PingReq);
+        assert_eq!(client.expect_packet().first_byte, 0xd0);
+    }
+    target.assert_serves();
+    subscribers.clear();
+    target.assert_growth_below("topic alias amplification", BASE_GROWTH_MB + 80);
+}

@@ -1,0 +1,197 @@
+//! The node process that the abusive-client tests attack, with assertions on its memory growth,
+//! open files, log volume and ability to serve well-behaved clients.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Packet;
+use quorate_mqtt::version::Version;
+use rustix::process::{Resource, getrlimit};
+use tempfile::TempDir;
+
+use super::client::{Client, message, tcp_connect};
+use crate::support::load::{CpuGuard, exclusive_cpu, exclusive_cpu_if_full, quick_or_full};
+use crate::support::node::Node;
+use crate::support::ports::free_port;
+use crate::support::wait::wait_until;
+
+/// The memory growth allowed under any connection churn: it covers the store, the Raft log and
+/// memory that the allocator retains.
+pub(crate) const BASE_GROWTH_MB: u64 = 12;
+
+/// The maximum number of warnings and errors that an attack may cause in the log.
+const MAX_LOG_WARNINGS: usize = 10;
+
+pub(crate) struct TargetNode {
+    pub(crate) node: Node,
+    pub(crate) mqtt_address: SocketAddr,
+    _dir: TempDir,
+    baseline_rss_kb: u64,
+    baseline_open_files: usize,
+    /// Keeps other CPU-heavy tests from running at the same time.
+    _cpu_guard: Option<CpuGuard>,
+}
+
+impl TargetNode {
+    /// Starts a node with extra `--set` settings.
+    pub(crate) fn start(settings: &[&str]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = settings.iter().map(ToString::to_string);
+        Self::start_in(dir, settings.collect())
+    }
+
+    pub(crate) fn start_in(dir: TempDir, settings: Vec<String>) -> Self {
+        Self::launch(dir, settings, exclusive_cpu_if_full())
+    }
+
+    /// Like `start`, for an attack that saturates a CPU even without `TEST_FULL`.
+    pub(crate) fn start_cpu_heavy(settings: &[&str]) -> Self {
+        let settings = settings.iter().map(ToString::to_string).collect();
+        Self::launch(
+            tempfile::tempdir().unwrap(),
+            settings,
+            Some(exclusive_cpu()),
+        )
+    }
+
+    fn launch(dir: TempDir, settings: Vec<String>, cpu_guard: Option<CpuGuard>) -> Self {
+        let mut node = Node::new(dir.path(), "node");
+        let mqtt_address = loopback(free_port());
+        node.settings = vec![
+            "listeners.tcp.default.enabled=true".to_owned(),
+            format!("listeners.tcp.default.bind={mqtt_address}"),
+        ];
+        node.settings.extend(settings);
+        node.start();
+        node.wait_until_member();
+        wait_until("the MQTT listener is open", || {
+            let connection = std::net::TcpStream::connect(mqtt_address);
+            connection.map_err(|error| error.to_string())
+        });
+        let mut target = Self {
+            node,
+            mqtt_address,
+            _dir: dir,
+            baseline_rss_kb: 0,
+            baseline_open_files: 0,
+            _cpu_guard: cpu_guard,
+        };
+        target.assert_serves();
+        target.reset_baseline();
+        target
+    }
+
+    /// Records the current memory use and open files as the baseline for later assertions.
+    pub(crate) fn reset_baseline(&mut self) {
+        self.baseline_open_files = self.node.open_files();
+        self.node.reset_peak_rss();
+        self.baseline_rss_kb = self.node.rss_kb();
+    }
+
+    /// Asserts that well-behaved clients can connect, subscribe and exchange a message.
+    #[track_caller]
+    pub(crate) fn assert_serves(&mut self) {
+        assert!(
+            self.node.is_running(),
+            "node has exited:\n{}",
+            self.node.log_tail()
+        );
+        for version in [Version::V3_1_1, Version::V5] {
+            let mut subscriber = Client::connect(self.mqtt_address, version, "good-subscriber");
+            subscriber.subscribe_to("good/+", QoS::AtLeastOnce);
+            let mut publisher = Client::connect(self.mqtt_address, version, "good-publisher");
+            publisher.send(&Packet::Publish(message(
+                "good/one",
+                QoS::AtLeastOnce,
+                b"x",
+            )));
+            assert_eq!(publisher.expect_packet().first_byte, 0x40);
+            let received = subscriber.expect_packet();
+            match received.packet(version) {
+                Packet::Publish(publish) => assert_eq!(
+                    (publish.topic, publish.payload, publish.qos),
+                    ("good/one", &b"x"[..], QoS::AtLeastOnce)
+                ),
+                other => panic!("expected a PUBLISH, got {other:?}"),
+            }
+        }
+    }
+
+    /// Asserts that peak memory has grown by less than `limit_mb` since the baseline, and that
+    /// `attack` has caused only a few warnings in the log.
+    #[track_caller]
+    pub(crate) fn assert_growth_below(&self, attack: &str, limit_mb: u64) {
+        let growth_kb = self.node.peak_rss_kb().saturating_sub(self.baseline_rss_kb);
+        println!(
+            "{attack}: grew by {growth_kb} KB, limit {} KB",
+            limit_mb * 1024
+        );
+        assert!(
+            growth_kb < limit_mb * 1024,
+            "{attack}: memory grew by {growth_kb} KB from a baseline of {} KB; the limit is \
+             {limit_mb} MB",
+            self.baseline_rss_kb
+        );
+        let log = self.node.full_log();
+        let is_warning = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
+        let warnings = log.lines().filter(is_warning).count();
+        assert!(
+            warnings <= MAX_LOG_WARNINGS,
+            "{attack}: {warnings} warnings and errors in the log:\n{}",
+            self.node.log_tail()
+        );
+    }
+
+    /// Waits until the node has closed the attackers' connections.
+    #[track_caller]
+    pub(crate) fn wait_connections_closed(&self) {
+        wait_until("the attackers' connections are closed", || {
+            let (open_files, baseline) = (self.node.open_files(), self.baseline_open_files);
+            // Allow for the files that the store opens and closes.
+            let is_at_baseline = open_files <= baseline + 16;
+            is_at_baseline
+                .then_some(())
+                .ok_or(format!("{open_files} open files, baseline {baseline}"))
+        });
+    }
+
+    /// Waits until at most `max` clients are connected.
+    #[track_caller]
+    pub(crate) fn wait_clients_at_most(&self, max: usize) {
+        wait_until("excess clients are disconnected", || {
+            let metrics = self.node.http_get("/metrics").ok_or("no response")?;
+            let mut lines = metrics.lines();
+            let count = lines.find_map(|line| line.strip_prefix("quorate_clients "));
+            let count: usize = count
+                .and_then(|count| count.parse().ok())
+                .ok_or("quorate_clients metric is missing")?;
+            let is_done = count <= max;
+            is_done
+                .then_some(())
+                .ok_or(format!("{count} clients connected"))
+        });
+    }
+
+    /// Opens up to `wanted` TCP connections to the MQTT listener.
+    pub(crate) fn open_connections(&self, wanted: usize) -> Vec<std::net::TcpStream> {
+        (0..cap_connections(wanted))
+            .map(|_| tcp_connect(self.mqtt_address))
+            .collect()
+    }
+}
+
+pub(crate) fn loopback(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
+/// Caps a connection count at this test's share of the open file limit. Half the limit is left to
+/// other tests; the rest serves eight concurrent attacks, or one at full size.
+pub(crate) fn cap_connections(wanted: usize) -> usize {
+    let limit = getrlimit(Resource::Nofile).current;
+    let limit = limit.map_or(usize::MAX, |limit| limit as usize);
+    let allowed = wanted.min(limit / 2 / quick_or_full(8, 1));
+    if allowed < wanted {
+        println!("using {allowed} of {wanted} connections: the open file limit is {limit}");
+    }
+    allowed
+}

@@ -1,0 +1,115 @@
+//! Tests of topics and filters with as many levels as MQTT can encode: a string holds at most
+//! 65,535 bytes, and so at most 65,536 levels. The node must reject them cheaply.
+
+use crate::support::load::quick_or_full;
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{
+    Connect, FilterRequest, LastWill, Packet, Publish, Subscribe, SubscribeRequests,
+    SubscriptionOptions,
+};
+use quorate_mqtt::version::Version;
+
+use super::client::{Client, message, packet_id};
+use super::target_node::{BASE_GROWTH_MB, TargetNode};
+
+const VERSIONS: [Version; 2] = [Version::V3_1_1, Version::V5];
+
+fn repetitions() -> usize {
+    quick_or_full(3, 50)
+}
+
+fn deepest_topic() -> String {
+    "/".repeat(65_535)
+}
+
+#[test]
+fn publish_with_too_many_levels_is_rejected() {
+    let mut target = TargetNode::start(&[]);
+    let topic = deepest_topic();
+    for _ in 0..repetitions() {
+        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+            for retain in [false, true] {
+                let publish = Publish {
+                    retain,
+                    ..message(&topic, qos, b"x")
+                };
+                let mut v3_client =
+                    Client::connect(target.mqtt_address, Version::V3_1_1, "v3-client");
+                v3_client.send(&Packet::Publish(publish.clone()));
+                assert_eq!(v3_client.expect_close(), None);
+                let mut client = Client::connect(target.mqtt_address, Version::V5, "client");
+                client.send(&Packet::Publish(publish));
+                // 0x90 is Topic Name Invalid.
+                if qos == QoS::AtMostOnce {
+                    assert_eq!(client.expect_close(), Some(0x90));
+                } else {
+                    assert_eq!(client.expect_packet().body[2], 0x90);
+                }
+            }
+        }
+    }
+    target.assert_serves();
+    target.assert_growth_below("messages of 65,536 levels", BASE_GROWTH_MB);
+}
+
+#[test]
+fn filter_with_too_many_levels_is_rejected() {
+    let mut target = TargetNode::start(&[]);
+    let wildcards = "+/".repeat(32_767);
+    let filters = [
+        deepest_topic(),
+        format!("{wildcards}#"),
+        wildcards,
+        format!("$share/g/{}", "/".repeat(60_000)),
+    ];
+    for filter in (0..repetitions()).flat_map(|_| &filters) {
+        for version in VERSIONS {
+            let mut client = Client::connect(target.mqtt_address, version, "client");
+            let mut bytes = Vec::new();
+            let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+            let requests = [filter, "good"].map(|filter| FilterRequest { filter, options });
+            SubscribeRequests::write(requests, version, &mut bytes);
+            client.send(&Packet::Subscribe(Subscribe {
+                packet_id: packet_id(1),
+                subscription_id: None,
+                user_properties: Default::default(),
+                requests: SubscribeRequests::from_encoded(&bytes),
+            }));
+            let suback = client.expect_packet();
+            // Topic Filter Invalid in MQTT 5.0, Failure in 3.1.1. The second filter is granted.
+            let refusal_code = if version.is_v5() { 0x8f } else { 0x80 };
+            assert_eq!(
+                (suback.first_byte, suback.body.ends_with(&[refusal_code, 1])),
+                (0x90, true)
+            );
+        }
+    }
+    target.assert_serves();
+    target.assert_growth_below("filters of 65,536 levels", BASE_GROWTH_MB);
+}
+
+#[test]
+fn will_with_too_many_levels_is_rejected() {
+    let mut target = TargetNode::start(&[]);
+    let topic = deepest_topic();
+    for version in (0..repetitions()).flat_map(|_| VERSIONS) {
+        let connect = Connect {
+            will: Some(LastWill {
+                topic: &topic,
+                payload: b"x",
+                qos: QoS::AtLeastOnce,
+                retain: true,
+                delay_s: 0,
+                properties: Default::default(),
+            }),
+            ..Connect::new(version, "client")
+        };
+        let mut client = Client::open(target.mqtt_address, version);
+        client.send(&Packet::Connect(connect));
+        // MQTT 3.1.1 has no return code for an invalid will topic.
+        let refusal_code = version.is_v5().then_some(0x90);
+        assert_eq!(client.expect_close(), refusal_code);
+    }
+    target.assert_serves();
+    target.assert_growth_below("wills of 65,536 levels", BASE_GROWTH_MB);
+}

@@ -1,0 +1,241 @@
+//! Fixture that starts three cores and three replicants at once, in random order, and checks that
+//! they form exactly one cluster with a given discovery strategy.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use quorate_admin::api::{ClusterStatus, NodeState};
+
+use super::lan::{Host, Lan};
+use crate::support::node::Node;
+use crate::support::ports::free_port;
+use crate::support::wait::wait_until;
+
+const CORES: usize = 3;
+const REPLICANTS: usize = 3;
+const COOKIE_SETTING: &str = "node.cookie=a secret of all these nodes";
+
+type FormedHook<'a> = Box<dyn Fn(&[Node]) + 'a>;
+
+pub(crate) struct ConcurrentStart<'a> {
+    strategy: &'static str,
+    /// The cores, followed by the replicants.
+    nodes: Vec<NodeLocation>,
+    before_round: Box<dyn Fn() + 'a>,
+    after_formed: FormedHook<'a>,
+}
+
+/// The name and network location of one node.
+#[derive(Clone)]
+pub(crate) struct NodeLocation {
+    pub(crate) name: String,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// The Linux network namespace to run in, if any.
+    namespace: Option<String>,
+}
+
+impl<'a> ConcurrentStart<'a> {
+    /// Puts all nodes on one IP address, each with its own port.
+    pub(crate) fn new(strategy: &'static str) -> Self {
+        Self::with_locations(strategy, |_| ("127.0.0.1".to_owned(), free_port(), None))
+    }
+
+    /// Gives each node its own loopback address, all with the same port.
+    pub(crate) fn on_one_port(strategy: &'static str) -> Self {
+        let port = free_port();
+        Self::with_locations(strategy, |number| {
+            (format!("127.0.0.{}", number + 2), port, None)
+        })
+    }
+
+    /// Puts each node on its own host of `lan`.
+    pub(crate) fn on_lan(lan: &Lan, strategy: &'static str) -> Self {
+        Self::with_locations(strategy, |number| {
+            let Host { namespace, address } = lan.hosts[number].clone();
+            (address, 4370, Some(namespace))
+        })
+    }
+
+    fn with_locations(
+        strategy: &'static str,
+        locate: impl Fn(usize) -> (String, u16, Option<String>),
+    ) -> Self {
+        let nodes = (0..CORES + REPLICANTS).map(|number| {
+            let (host, port, namespace) = locate(number);
+            let name = match number {
+                core if core < CORES => format!("core{}", core + 1),
+                replicant => format!("rep{}", replicant + 1 - CORES),
+            };
+            NodeLocation {
+                name: format!("{name}@{host}"),
+                host,
+                port,
+                namespace,
+            }
+        });
+        Self {
+            strategy,
+            nodes: nodes.collect(),
+            before_round: Box::new(|| {}),
+            after_formed: Box::new(|_| {}),
+        }
+    }
+
+    pub(crate) fn before_each_round(mut self, before_round: impl Fn() + 'a) -> Self {
+        self.before_round = Box::new(before_round);
+        self
+    }
+
+    pub(crate) fn after_cluster_forms(mut self, after_formed: impl Fn(&[Node]) + 'a) -> Self {
+        self.after_formed = Box::new(after_formed);
+        self
+    }
+
+    pub(crate) fn cores(&self) -> impl Iterator<Item = NodeLocation> {
+        self.nodes[..CORES].iter().cloned()
+    }
+
+    pub(crate) fn port(&self) -> u16 {
+        self.nodes[0].port
+    }
+
+    /// Bootstraps a new cluster `ROUNDS` times (an environment variable, default 1) and prints how
+    /// long it took.
+    pub(crate) fn run(&self, settings: &[String]) {
+        let rounds = std::env::var("ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
+        let mut times: Vec<Duration> = (0..rounds)
+            .map(|round| self.run_round(round, settings))
+            .collect();
+        times.sort_unstable();
+        let [median, worst] =
+            [times.len() / 2, times.len() - 1].map(|index| times[index].as_secs_f64());
+        println!(
+            "{}: formed {rounds} clusters; median {median:.1} s, maximum {worst:.1} s",
+            self.strategy
+        );
+    }
+
+    /// Bootstraps one cluster and returns the time until every node had joined.
+    fn run_round(&self, run_round: u32, settings: &[String]) -> Duration {
+        (self.before_round)();
+        let dir = tempfile::tempdir().unwrap();
+        let cluster_name = format!("{}{run_round}", self.strategy);
+        let mut nodes: Vec<Node> = (0..self.nodes.len())
+            .map(|number| {
+                let mut node = self.configure_node(dir.path(), number);
+                node.settings.push(format!("cluster.name={cluster_name}"));
+                node.settings.extend_from_slice(settings);
+                node
+            })
+            .collect();
+        let mut order: Vec<usize> = (0..nodes.len()).collect();
+        order.sort_by_cached_key(|_| RandomState::new().hash_one(run_round));
+        let (count, start) = (nodes.len(), Instant::now());
+        for index in order {
+            nodes[index].start();
+        }
+        wait_until("all nodes form one cluster", || {
+            let mut cluster_ids = BTreeSet::new();
+            for node in &nodes {
+                let status = node.status()?;
+                cluster_ids.extend(status.cluster_id.clone());
+                assert!(
+                    cluster_ids.len() < 2,
+                    "several clusters formed: {cluster_ids:?}"
+                );
+                check_fully_formed(&status, count)
+                    .map_err(|error| format!("{}: {error}", node.name))?;
+            }
+            Ok(())
+        });
+        let elapsed = start.elapsed();
+        (self.after_formed)(&nodes);
+        let founders = nodes
+            .iter()
+            .filter(|node| node.full_log().contains("formed a cluster"));
+        assert_eq!(founders.count(), 1);
+        nodes.iter().for_each(Node::send_sigterm);
+        nodes.iter_mut().for_each(Node::wait_for_exit);
+        elapsed
+    }
+
+    /// Checks that nodes find a cluster when only one discovered address leads to it. Nothing
+    /// listens at the first core address, a replicant at the second, and the cluster's only core at
+    /// the third.
+    pub(crate) fn join_despite_stale_addresses(&self, settings: &[String]) {
+        let dir = tempfile::tempdir().unwrap();
+        let node_at = |number: usize, location_index: usize| {
+            let mut node = self.configure_node(dir.path(), number);
+            let NodeLocation { host, port, .. } = &self.nodes[location_index];
+            node.settings.push(format!("transport.bind={host}:{port}"));
+            node.settings
+                .push(format!("transport.advertise={host}:{port}"));
+            node.settings.extend_from_slice(settings);
+            node
+        };
+        let mut nodes = [node_at(2, 2), node_at(CORES, 1), node_at(1, CORES + 1)];
+        nodes[0].start();
+        wait_until("the first core responds", || nodes[0].status());
+        let init_output = nodes[0].run_cli(&["node", "init"]);
+        assert_eq!(init_output.code, 0, "{init_output:?}");
+        for node in &mut nodes[1..] {
+            node.start();
+        }
+        wait_until("all three nodes are members", || {
+            let count = nodes[0].status()?.nodes.len();
+            (count == 3).then_some(()).ok_or(format!("{count} nodes"))
+        });
+    }
+
+    fn configure_node(&self, dir: &std::path::Path, number: usize) -> Node {
+        let location = &self.nodes[number];
+        let (short_name, _) = location.name.split_once('@').unwrap();
+        let mut node = Node::new(dir, short_name);
+        node.name.clone_from(&location.name);
+        node.namespace.clone_from(&location.namespace);
+        node.settings = vec![
+            COOKIE_SETTING.to_owned(),
+            format!("cluster.discovery_strategy={}", self.strategy),
+            format!("transport.bind={}:{}", location.host, location.port),
+        ];
+        if self.strategy == "static" {
+            // Advertise an address that differs from the one in the seed list.
+            node.settings
+                .push(format!("transport.advertise=localhost:{}", location.port));
+        }
+        node.settings.extend(match number {
+            core if core < CORES => vec![
+                "node.roles=core".to_owned(),
+                format!("cluster.bootstrap_expect={CORES}"),
+                // Replicants leave the interface unset, so the operating system chooses it.
+                format!("cluster.mcast.iface={}", location.host),
+            ],
+            _ => vec![
+                "node.roles=replicant".to_owned(),
+                format!(
+                    "listeners.tcp.default.bind={}:{}",
+                    location.host,
+                    free_port()
+                ),
+            ],
+        });
+        node
+    }
+}
+
+fn check_fully_formed(status: &ClusterStatus, count: usize) -> Result<(), String> {
+    let is_up = |state| {
+        matches!(
+            state,
+            NodeState::Leader | NodeState::Follower | NodeState::Ready
+        )
+    };
+    let is_complete = status.nodes.len() == count
+        && status.quorum.voters as usize == CORES
+        && status.nodes.iter().all(|node| is_up(node.state));
+    is_complete
+        .then_some(())
+        .ok_or_else(|| format!("{status:?}"))
+}

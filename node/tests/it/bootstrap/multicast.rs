@@ -1,0 +1,113 @@
+//! Tests of multicast discovery: waiting for `cluster.bootstrap_expect` cores, and how far queries
+//! travel depending on the TTL and loopback settings.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_admin::api::Phase;
+use quorate_model::timing::Timing;
+
+use super::lan::Lan;
+use crate::support::node::{FAST_TIMING, Node};
+use crate::support::ports::free_port;
+use crate::support::wait::{holds_for, wait_until};
+
+fn multicast_core(dir: &Path, name: &str, address: &str, settings: &[String]) -> Node {
+    let mut core = Node::new(dir, name);
+    core.name = format!("{name}@{address}");
+    core.settings = vec![
+        "node.roles=core".to_owned(),
+        FAST_TIMING.to_owned(),
+        "node.cookie=a secret of all these nodes".to_owned(),
+        "cluster.discovery_strategy=mcast".to_owned(),
+        format!("cluster.mcast.iface={address}"),
+        format!("transport.bind={address}:{}", core.transport_port),
+    ];
+    core.settings.extend_from_slice(settings);
+    core
+}
+
+#[test]
+fn cores_wait_until_expected_count_is_reached() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = [free_port(), free_port(), free_port()].map(|port| port.to_string());
+    let settings = [
+        "cluster.bootstrap_expect=3".to_owned(),
+        "cluster.mcast.addr=239.192.0.79".to_owned(),
+        format!("cluster.mcast.ports={}", ports.join(",")),
+    ];
+    let mut cores = ["core1", "core2", "core3"]
+        .map(|name| multicast_core(dir.path(), name, "127.0.0.1", &settings));
+    cores[..2].iter_mut().for_each(Node::start);
+    wait_until("two of the three cores are found", || {
+        let status = cores[0].run_cli(&["cluster", "discovery", "status"]).stdout;
+        let is_waiting = status.contains("found 2 of 3 cores");
+        is_waiting.then_some(()).ok_or(status)
+    });
+    // Wait longer than a bootstrap with all cores present would take.
+    holds_for(3 * Timing::FAST.bootstrap_settle, || {
+        for core in &cores[..2] {
+            assert_eq!(core.status().unwrap().this_node.phase, Phase::Idle);
+        }
+    });
+    // Joining a core that is itself still waiting fails, and does not prevent the later bootstrap.
+    let join_output = cores[1].run_cli(&["node", "join", "--core", &cores[0].core_address()]);
+    let refusal = "refused this node: it is not in a cluster yet and is waiting for one to form";
+    assert!(
+        join_output.code == 77 && join_output.stderr.contains(refusal),
+        "{join_output:?}"
+    );
+    cores[2].start();
+    wait_until("the three cores form a cluster", || {
+        let status = cores[2].status()?;
+        let voters = status.quorum.voters;
+        (voters == 3)
+            .then_some(())
+            .ok_or_else(|| format!("{status:?}"))
+    });
+}
+
+#[test]
+#[ignore = "needs root and iproute2"]
+fn ttl_and_loop_settings_limit_query_range() {
+    let dir = tempfile::tempdir().unwrap();
+    let lan = Lan::new(2);
+    let start_on_host = |host_index: usize, name: &str, settings: &[String]| {
+        let mut core = multicast_core(dir.path(), name, &lan.hosts[host_index].address, settings);
+        core.namespace = Some(lan.hosts[host_index].namespace.clone());
+        core.start();
+        core
+    };
+    let same_host = start_on_host(0, "same-host", &[]);
+    let other_host = start_on_host(1, "other-host", &[]);
+    for (ttl, loopback, expected) in [
+        (1, true, vec![&same_host, &other_host]),
+        (1, false, vec![&other_host]),
+        (0, true, vec![&same_host]),
+    ] {
+        let settings = [
+            format!("cluster.mcast.ttl={ttl}"),
+            format!("cluster.mcast.loop={loopback}"),
+        ];
+        let mut querier = start_on_host(0, &format!("querier{ttl}{loopback}"), &settings);
+        let expected: BTreeSet<&str> = expected.iter().map(|node| node.name.as_str()).collect();
+        let discovered_cores = || {
+            let status = querier.run_cli(&["cluster", "discovery", "status"]).stdout;
+            let others = [&same_host, &other_host].map(|node| node.name.as_str());
+            let discovered = others.into_iter().filter(|name| status.contains(name));
+            discovered.collect::<BTreeSet<_>>()
+        };
+        wait_until("the cores in range are discovered", || {
+            let discovered = discovered_cores();
+            discovered
+                .is_superset(&expected)
+                .then_some(())
+                .ok_or(format!("{discovered:?}"))
+        });
+        // Allow several more queries, to show that no other core responds.
+        std::thread::sleep(Duration::from_secs(4));
+        assert_eq!(discovered_cores(), expected, "ttl {ttl}, loop {loopback}");
+        querier.terminate();
+    }
+}

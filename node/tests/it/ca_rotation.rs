@@ -1,0 +1,113 @@
+//! Tests rotating the cluster's built-in certificate authority (CA) while one core is down.
+
+use std::net::Ipv4Addr;
+
+use quorate_model::timing::Timing;
+use rustls_pki_types::CertificateDer;
+
+use crate::support::assertions::{EXIT_NOT_ALLOWED, EXIT_TRY_AGAIN, assert_refused};
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::raw_quic::{ADMISSION_ALPN, RawQuicClient};
+use crate::support::wait::{holds_for, wait_until};
+
+const START_ROTATION: [&str; 2] = ["cluster", "rotate-ca"];
+const FINISH_ROTATION: [&str; 3] = ["cluster", "rotate-ca", "--finish"];
+
+/// The serial number of the CA that signed the certificate that `node` presents to joining nodes.
+fn issuer_serial(node: &Node) -> u32 {
+    let target = (Ipv4Addr::LOCALHOST, node.transport_port).into();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let peer_identity = runtime.block_on(async {
+        let connection = RawQuicClient::anonymous(&[ADMISSION_ALPN])
+            .connect(target)
+            .await;
+        connection.unwrap().peer_identity().unwrap()
+    });
+    let chain = peer_identity.downcast::<Vec<CertificateDer<'_>>>().unwrap();
+    // The serial is part of the issuer name: `Quorate CLUSTER CA SERIAL`.
+    let text = String::from_utf8_lossy(&chain[0]).into_owned();
+    let serial = text.split(" CA ").nth(1).unwrap().get(..8).unwrap();
+    u32::from_str_radix(serial, 16).unwrap()
+}
+
+fn issuer_serials(cluster: &Cluster) -> Vec<u32> {
+    cluster.nodes.iter().map(issuer_serial).collect()
+}
+
+#[test]
+fn rotation_waits_for_a_core_that_is_down() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::form(base_dir.path(), 3);
+    let output = cluster.nodes[0].run_cli(&FINISH_ROTATION);
+    let error = ["there is one certificate authority"];
+    assert_refused(
+        &output,
+        EXIT_NOT_ALLOWED,
+        &error,
+        "quorate cluster rotate-ca",
+    );
+    let old_token = cluster.nodes[0].create_core_token();
+    let stopped = cluster.follower_index();
+    cluster.nodes[stopped].kill();
+    let running = (stopped + 1) % 3;
+
+    let output = cluster.nodes[running].run_cli(&START_ROTATION);
+    assert_eq!(output.code, 0, "{output:?}");
+    let output = cluster.nodes[running].run_cli(&START_ROTATION);
+    let error = ["two certificate authorities are trusted already"];
+    assert_refused(&output, EXIT_NOT_ALLOWED, &error, "rotate-ca --finish");
+    holds_for(3 * Timing::DEFAULT.certificate_check, || {
+        for node in cluster.others(stopped) {
+            assert_eq!(
+                issuer_serial(node),
+                1,
+                "{} switched to the new CA while a core was down",
+                node.name
+            );
+        }
+    });
+    let output = cluster.nodes[running].run_cli(&FINISH_ROTATION);
+    let name = cluster.nodes[stopped].name.clone();
+    let error = ["the old certificate authority is still needed by", &name];
+    assert_refused(&output, EXIT_TRY_AGAIN, &error, "start any that are down");
+
+    cluster.nodes[stopped].start();
+    cluster.wait_healthy();
+    wait_until("all nodes have certificates from the new CA", || {
+        let serials = issuer_serials(&cluster);
+        (serials == [2, 2, 2])
+            .then_some(())
+            .ok_or(format!("{serials:?}"))
+    });
+    let finish_stdout = wait_until("the rotation finishes", || {
+        let output = cluster.nodes[running].run_cli(&FINISH_ROTATION);
+        (output.code == 0)
+            .then_some(output.stdout)
+            .ok_or(output.stderr)
+    });
+    assert_eq!(
+        finish_stdout,
+        "CA rotation finished: only the new CA is trusted\n"
+    );
+
+    // Restart all nodes, so that every connection has to use the new certificates.
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.wait_healthy();
+    assert_eq!(issuer_serials(&cluster), [2, 2, 2]);
+    let node = Node::start_standalone(base_dir.path(), "core4");
+    let output = node.join(&cluster.nodes[0].core_address(), &old_token);
+    let error = ["does not belong to the cluster that the token names"];
+    assert_refused(
+        &output,
+        EXIT_NOT_ALLOWED,
+        &error,
+        "use a token created by the cluster",
+    );
+    cluster.add(node);
+    assert_eq!(issuer_serials(&cluster), [2, 2, 2, 2]);
+}

@@ -1,0 +1,374 @@
+//! Tests the output, exit codes and admin API calls of `quorate cluster`, `node` and `token`, using
+//! a scripted node instead of a real cluster.
+
+use std::io::{BufRead, BufReader, Read};
+use std::process::Stdio;
+
+use quorate_admin::api::{ClusterStatus, Code, HistoryEvent, OperationKind, Phase, Problem};
+use rustix::process::Signal;
+use tokio::task::spawn_blocking;
+
+use crate::common::scripted_node::status;
+use crate::common::{ScriptedServer, finished_operation, running_operation};
+use crate::support::signal;
+
+#[tokio::test]
+async fn status_prints_table_or_json() {
+    let server = ScriptedServer::start().await;
+    let table = server.run(&["cluster", "status"]).await;
+    let expected = "\
+CLUSTER quorate (6f1c…)   QUORUM 2/2   LEADER core1@127.0.0.1
+NODE             ROLES  STATE     REVISION  LAG  CLIENTS  VERSION
+core1@127.0.0.1  core   leader          42    0        -  0.1.0
+core2@127.0.0.1  core   follower        42    0        -  0.1.0
+";
+    assert_eq!((table.code, table.stderr.as_str()), (0, ""), "{table:?}");
+    assert_eq!(table.stdout, expected);
+    let json = server.run(&["cluster", "status", "--json"]).await;
+    let parsed: ClusterStatus = serde_json::from_str(&json.stdout).unwrap();
+    assert_eq!(parsed, status());
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn piped_output_is_coloured_only_when_forced() {
+    let server = ScriptedServer::start().await;
+    let args = ["cluster", "status", "--color"];
+    for (choice, coloured) in [("auto", false), ("always", true), ("never", false)] {
+        let arguments: Vec<_> = args.into_iter().chain([choice]).collect();
+        let output = server.run(&arguments).await;
+        assert_eq!(output.stdout.contains('\u{1b}'), coloured, "{output:?}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn stale_status_warns_but_succeeds() {
+    let server = ScriptedServer::start().await;
+    {
+        let mut script = server.node.script.lock().unwrap();
+        script.status.stale = true;
+        script.status.quorum.alive = 1;
+    }
+    let output = server.run(&["cluster", "status"]).await;
+    assert_eq!(output.code, 0);
+    assert!(
+        output.stdout.lines().next().unwrap().ends_with("STALE"),
+        "{output:?}"
+    );
+    assert!(
+        output
+            .stderr
+            .starts_with("warning: no quorum, so this status may be stale"),
+        "{output:?}"
+    );
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn status_without_cluster_suggests_init() {
+    let server = ScriptedServer::start().await;
+    {
+        let mut script = server.node.script.lock().unwrap();
+        script.status.nodes.clear();
+        script.status.this_node.phase = Phase::Idle;
+    }
+    let output = server.run(&["cluster", "status"]).await;
+    assert!(output.stdout.contains("quorate node init"), "{output:?}");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn join_prints_one_line_per_step() {
+    let server = ScriptedServer::start().await;
+    server.node.script.lock().unwrap().operations = [
+        running_operation("learner", Some(0)),
+        running_operation("learner", Some(1_200)),
+        running_operation("voter", None),
+        finished_operation("core2@127.0.0.1 is a core of quorate", None),
+    ]
+    .into();
+    let args = [
+        "node",
+        "join",
+        "--core",
+        "core1@127.0.0.1:4370",
+        "--token",
+        "-",
+        "--wipe",
+    ];
+    let output = server.run_with(&args, "hush\n", |_| ()).await;
+    assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+    assert_eq!(
+        output.stdout,
+        "learner\nvoter\ncore2@127.0.0.1 is a core of quorate\n"
+    );
+    assert_eq!(
+        server.mutating_calls(),
+        ["join core1@127.0.0.1:4370 Some(\"hush\") true"]
+    );
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn join_reads_token_from_environment() {
+    let server = ScriptedServer::start().await;
+    server.node.script.lock().unwrap().operations = [finished_operation("joined", None)].into();
+    let args = ["node", "join", "--core", "core1@127.0.0.1"];
+    let set_token = |command: &mut std::process::Command| {
+        command.env("QUORATE_TOKEN", "hush");
+    };
+    let output = server.run_with(&args, "", set_token).await;
+    assert_eq!(
+        (output.code, output.stdout.as_str()),
+        (0, "joined\n"),
+        "{output:?}"
+    );
+    assert_eq!(
+        server.mutating_calls(),
+        ["join core1@127.0.0.1 Some(\"hush\") false"]
+    );
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn api_errors_map_to_exit_codes() {
+    let server = ScriptedServer::start().await;
+    for code in Code::ALL {
+        let problem = Problem::new(code, "it can't\nbe done").with_hint("do that first");
+        let expected = "error: it can't be done\nhint: do that first\n";
+        // The error is reported the same way whether the request is refused or the operation fails
+        // later.
+        server.node.script.lock().unwrap().problem = Some(problem.clone());
+        let refused = server.run(&["node", "leave"]).await;
+        assert_eq!(refused.code, i32::from(code.exit_code()), "{refused:?}");
+        assert_eq!(refused.stderr, expected);
+        {
+            let mut script = server.node.script.lock().unwrap();
+            script.problem = None;
+            script.operations = [finished_operation("failed", Some(problem))].into();
+        }
+        let failed = server.run(&["node", "leave"]).await;
+        assert_eq!(failed.code, i32::from(code.exit_code()), "{failed:?}");
+        assert_eq!(
+            (failed.stdout.as_str(), failed.stderr.as_str()),
+            ("", expected)
+        );
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn command_fails_if_node_forgets_the_operation() {
+    let server = ScriptedServer::start().await;
+    let output = server.run(&["node", "leave"]).await;
+    assert_eq!(output.code, 75, "{output:?}");
+    assert!(
+        output.stderr.contains("it may have restarted"),
+        "{output:?}"
+    );
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn join_cancelled_by_a_leave_fails() {
+    let server = ScriptedServer::start().await;
+    let mut cancellation = finished_operation("join cancelled", None);
+    cancellation.kind = OperationKind::Leave;
+    server.node.script.lock().unwrap().operations =
+        [running_operation("asking", None), cancellation].into();
+    let args = ["node", "join", "--core", "core1@127.0.0.1"];
+    let output = server.run(&args).await;
+    assert_eq!(output.code, 75, "{output:?}");
+    assert!(
+        output.stderr.contains("the join was cancelled"),
+        "{output:?}"
+    );
+    let output = server.run(&["node", "leave"]).await;
+    assert_eq!(
+        (output.code, output.stdout.as_str()),
+        (0, "join cancelled\n"),
+        "{output:?}"
+    );
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn ctrl_c_leaves_the_operation_running() {
+    let server = ScriptedServer::start().await;
+    server.node.script.lock().unwrap().operations = [running_operation("learner", Some(1))].into();
+    let mut command = server.command(&["node", "leave"]);
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let (code, stderr) = spawn_blocking(move || {
+        let mut stdout = BufReader::new(child.stdout.take().unwrap());
+        let mut line = String::new();
+        stdout.read_line(&mut line).unwrap();
+        assert_eq!(line, "learner\n");
+        signal(child.id(), Signal::INT);
+        let mut stderr = String::new();
+        child
+            .stderr
+            .take()
+            .unwrap()
+            .read_to_string(&mut stderr)
+            .unwrap();
+        (child.wait().unwrap().code(), stderr)
+    })
+    .await
+    .unwrap();
+    assert_eq!(code, Some(75), "{stderr}");
+    assert!(
+        stderr.starts_with("note: the leave continues in the background"),
+        "{stderr}"
+    );
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn token_create_list_and_revoke() {
+    let server = ScriptedServer::start().await;
+    let created = server
+        .run(&["token", "create", "--role", "core", "--ttl", "30m"])
+        .await;
+    assert_eq!(
+        (created.code, created.stdout.as_str()),
+        (0, "hush\n"),
+        "{created:?}"
+    );
+    assert!(
+        created.stderr.contains("2030-01-01T00:00:00Z"),
+        "{created:?}"
+    );
+    assert!(!created.stderr.contains("hush"), "{created:?}");
+    let json = server
+        .run(&["token", "create", "--role", "replicant", "--json"])
+        .await;
+    let json: serde_json::Value = serde_json::from_str(&json.stdout).unwrap();
+    assert_eq!(
+        (&json["token"], &json["role"]),
+        (&"hush".into(), &"replicant".into())
+    );
+    let listed = server.run(&["token", "list"]).await;
+    assert!(listed.stdout.starts_with("no tokens"), "{listed:?}");
+    let listed = server.run(&["token", "list", "--json"]).await;
+    assert_eq!(listed.stdout, "[]\n");
+    let revoked = server.run(&["token", "revoke", "t1"]).await;
+    assert_eq!(revoked.stdout, "revoked token t1\n");
+    let expected_calls = ["create_token 1800", "create_token 86400", "revoke_token t1"];
+    assert_eq!(server.mutating_calls(), expected_calls);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn init_force_leave_and_rotate_ca_print_results() {
+    let server = ScriptedServer::start().await;
+    for (args, stdout) in [
+        (
+            "node init",
+            "core1@127.0.0.1 created cluster quorate (6f1c…)\n",
+        ),
+        (
+            "cluster force-leave core2@h",
+            "removed core2@h from the cluster\n",
+        ),
+        (
+            "cluster rotate-ca",
+            "CA rotation started: both CAs are trusted while nodes renew their certificates\n",
+        ),
+        (
+            "cluster rotate-ca --finish",
+            "CA rotation finished: only the new CA is trusted\n",
+        ),
+    ] {
+        let output = server.run(&args.split(' ').collect::<Vec<_>>()).await;
+        assert_eq!(
+            (output.code, output.stdout.as_str()),
+            (0, stdout),
+            "{output:?}"
+        );
+    }
+    let expected_calls = [
+        "init",
+        "force_leave core2@h",
+        "rotate_ca",
+        "finish_ca_rotation",
+    ];
+    assert_eq!(server.mutating_calls(), expected_calls);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn closed_stdout_pipe_is_not_an_error() {
+    let server = ScriptedServer::start().await;
+    let event = HistoryEvent {
+        revision: 1,
+        time: "2030-01-01T00:00:00Z".to_owned(),
+        event: "x".repeat(1_000),
+        by: None,
+    };
+    server.node.script.lock().unwrap().history = vec![event; 1_000];
+    let mut command = server.command(&["cluster", "history", "--limit", "1000"]);
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let (code, stderr) = spawn_blocking(move || {
+        // Read a little and close the pipe, as `head -1` does. The 1 MB of output exceeds the pipe
+        // buffer, so a write fails.
+        let mut first_bytes = [0_u8; 8];
+        child
+            .stdout
+            .take()
+            .unwrap()
+            .read_exact(&mut first_bytes)
+            .unwrap();
+        let mut stderr = String::new();
+        child
+            .stderr
+            .take()
+            .unwrap()
+            .read_to_string(&mut stderr)
+            .unwrap();
+        (child.wait().unwrap().code(), stderr)
+    })
+    .await
+    .unwrap();
+    assert_eq!((code, stderr.as_str()), (Some(0), ""));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn watch_prints_status_only_when_it_changes() {
+    let server = ScriptedServer::start().await;
+    let mut command = server.command(&["cluster", "status", "--watch"]);
+    command.stdout(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let mut stdout = BufReader::new(child.stdout.take().unwrap());
+    let (first_table, reader) = spawn_blocking(move || {
+        let mut text = String::new();
+        for _ in 0..4 {
+            stdout.read_line(&mut text).unwrap();
+        }
+        (text, stdout)
+    })
+    .await
+    .unwrap();
+    assert!(
+        first_table.starts_with("CLUSTER quorate") && first_table.contains("leader"),
+        "{first_table}"
+    );
+    // Leave the status unchanged for longer than the refresh interval, then change it.
+    tokio::time::sleep(std::time::Duration::from_millis(2_500)).await;
+    server.node.script.lock().unwrap().status.leader = None;
+    let second_table = spawn_blocking(move || {
+        let lines = reader.lines().take(2).map(Result::unwrap);
+        lines.collect::<Vec<_>>()
+    });
+    let second_table = second_table.await.unwrap();
+    assert_eq!(
+        second_table,
+        ["", "CLUSTER quorate (6f1c…)   QUORUM 2/2   LEADER -"]
+    );
+    child.kill().unwrap();
+    child.wait().unwrap();
+    server.stop().await;
+}

@@ -1,0 +1,452 @@
+//! Test publishers and subscribers with persistent sessions. When their node fails or stops
+//! responding, they reconnect to the next node and resume the session as MQTT 5.0 specifies.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::frame::{Frame, Split, split};
+use quorate_mqtt::codec::{decode, encode};
+use quorate_mqtt::packet::{
+    Acknowledgement, Connect, FilterRequest, Packet, Subscribe, SubscribeRequests,
+    SubscriptionOptions,
+};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use crate::client::{message, to_packet_id};
+
+/// How long a client waits for a response before it tries the next node.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+const SESSION_EXPIRY_S: u32 = 3_600;
+/// The maximum number of unacknowledged messages per publisher.
+const MAX_IN_FLIGHT: usize = 64;
+/// The time after which a scenario is considered hung.
+pub(crate) const SCENARIO_TIMEOUT: Duration = Duration::from_secs(120);
+/// The sequence number that marks the end of a publisher's messages.
+pub(crate) const END_MARKER: u32 = u32::MAX;
+
+struct Connection {
+    stream: TcpStream,
+    read_buffer: Vec<u8>,
+}
+
+struct ConnectionLost;
+
+struct RawPacket {
+    first_byte: u8,
+    body: Vec<u8>,
+}
+
+/// Connects one client ID to a list of nodes, moving on to the next node after each failure.
+struct Reconnector<'a> {
+    client_id: String,
+    nodes: &'a [SocketAddr],
+    /// The current node, modulo the length of `nodes`.
+    node_index: usize,
+    /// Whether a CONNECT has succeeded. Every later CONNACK must report Session Present.
+    has_session: bool,
+}
+
+/// The sequence numbers received from the QoS 1 publisher (index 0) and the QoS 2 publisher (index
+/// 1), in order of arrival.
+pub(crate) type ReceivedNumbers = [Vec<u32>; 2];
+
+/// The outcome of a subscriber's run.
+#[derive(Debug, Default)]
+pub(crate) struct SubscriberReport {
+    /// Shared between all members of a shared subscription.
+    pub(crate) numbers: Arc<Mutex<ReceivedNumbers>>,
+    /// The longest time from a CONNACK to the first message.
+    pub(crate) max_resume_delay: Duration,
+    pub(crate) connections: u32,
+}
+
+impl RawPacket {
+    fn packet(&self) -> Packet<'_> {
+        let frame = Frame {
+            first_byte: self.first_byte,
+            body: &self.body,
+        };
+        decode(Version::V5, frame).unwrap()
+    }
+}
+
+impl Connection {
+    fn send(&mut self, packet: &Packet<'_>) -> Result<(), ConnectionLost> {
+        let mut bytes = Vec::new();
+        encode(Version::V5, packet, &mut bytes);
+        self.stream.write_all(&bytes).map_err(|_| ConnectionLost)
+    }
+
+    /// Returns the next packet, or `None` if nothing arrives within `timeout`.
+    fn receive(&mut self, timeout: Duration) -> Result<Option<RawPacket>, ConnectionLost> {
+        loop {
+            if let Split::Complete {
+                frame,
+                bytes: packet_len,
+            } = split(&self.read_buffer, usize::MAX).unwrap()
+            {
+                let incoming = RawPacket {
+                    first_byte: frame.first_byte,
+                    body: frame.body.to_vec(),
+                };
+                self.read_buffer.drain(..packet_len);
+                return Ok(Some(incoming));
+            }
+            let timeout = timeout.max(Duration::from_millis(1));
+            self.stream.set_read_timeout(Some(timeout)).unwrap();
+            let mut bytes = [0; 4096];
+            match self.stream.read(&mut bytes) {
+                Ok(0) => return Err(ConnectionLost),
+                Ok(read_len) => self.read_buffer.extend_from_slice(&bytes[..read_len]),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
+                Err(_) => return Err(ConnectionLost),
+            }
+        }
+    }
+}
+
+impl Reconnector<'_> {
+    /// Tries the nodes in turn until one accepts the connection.
+    fn connect(&mut self) -> Connection {
+        let start = Instant::now();
+        loop {
+            assert!(
+                start.elapsed() < SCENARIO_TIMEOUT,
+                "no node accepts client {}",
+                self.client_id
+            );
+            let node = self.nodes[self.node_index % self.nodes.len()];
+            if let Some(connection) = self.try_connect(node) {
+                return connection;
+            }
+            self.node_index += 1;
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    fn try_connect(&mut self, node: SocketAddr) -> Option<Connection> {
+        let stream = TcpStream::connect_timeout(&node, FAILOVER_TIMEOUT).ok()?;
+        stream.set_nodelay(true).unwrap();
+        let read_buffer = Vec::new();
+        let mut connection = Connection {
+            stream,
+            read_buffer,
+        };
+        let connect = Connect {
+            clean_start: false,
+            session_expiry_s: Some(SESSION_EXPIRY_S),
+            ..Connect::new(Version::V5, &self.client_id)
+        };
+        connection.send(&Packet::Connect(connect)).ok()?;
+        let response = connection.receive(FAILOVER_TIMEOUT).ok()??;
+        let Packet::ConnAck(connack) = response.packet() else {
+            return None;
+        };
+        if connack.reason != ReasonCode::Success {
+            return None;
+        }
+        // The first CONNACK may already report a session, if an earlier attempt created it but its
+        // response was lost.
+        let session_present = connack.session_present;
+        assert!(
+            session_present || !self.has_session,
+            "{}: session was lost",
+            self.client_id
+        );
+        self.has_session = true;
+        Some(connection)
+    }
+}
+
+/// Publishes `count` numbered messages and then `END_MARKER`, one every `interval`. After a
+/// failover, it retransmits everything that is still unacknowledged.
+pub(crate) fn publish_sequence(
+    name: &str,
+    nodes: &[SocketAddr],
+    qos: QoS,
+    count: u32,
+    interval: Duration,
+) {
+    let mut reconnector = Reconnector {
+        client_id: format!("failover-{name}-{}", qos as u8),
+        nodes,
+        node_index: 0,
+        has_session: false,
+    };
+    let topic = format!("{name}/{}", qos as u8);
+    let mut in_flight: VecDeque<InFlightMessage> = VecDeque::new();
+    let (mut next_number, mut last_packet_id) = (0, 0_u16);
+    let mut next_send_at = Instant::now();
+    while next_number <= count || !in_flight.is_empty() {
+        let mut connection = reconnector.connect();
+        let mut run_connection = || {
+            for pending in &in_flight {
+                pending.send(&mut connection, &topic, qos, true)?;
+            }
+            while next_number <= count || !in_flight.is_empty() {
+                let now = Instant::now();
+                if next_number <= count && in_flight.len() < MAX_IN_FLIGHT && next_send_at <= now {
+                    last_packet_id = last_packet_id % 1_000 + 1;
+                    let number = if next_number == count {
+                        END_MARKER
+                    } else {
+                        next_number
+                    };
+                    let message = InFlightMessage {
+                        packet_id: to_packet_id(last_packet_id),
+                        number,
+                        is_released: false,
+                    };
+                    in_flight.push_back(message);
+                    next_number += 1;
+                    next_send_at = now.max(next_send_at + interval);
+                    message.send(&mut connection, &topic, qos, false)?;
+                }
+                let timeout = match next_number <= count && in_flight.len() < MAX_IN_FLIGHT {
+                    true => next_send_at.saturating_duration_since(Instant::now()),
+                    false => FAILOVER_TIMEOUT,
+                };
+                if let Some(response) = connection.receive(timeout)? {
+                    handle_ack(&response, &mut in_flight, &mut connection)?;
+                } else if timeout == FAILOVER_TIMEOUT {
+                    // The node may have failed without closing the connection.
+                    return Err(ConnectionLost);
+                }
+            }
+            Ok(())
+        };
+        if run_connection().is_err() {
+            reconnector.node_index += 1;
+        }
+    }
+}
+
+/// A published message whose acknowledgement flow has not completed.
+#[derive(Clone, Copy)]
+struct InFlightMessage {
+    packet_id: PacketId,
+    number: u32,
+    /// Whether PUBREC has arrived, so that PUBREL is retransmitted instead of PUBLISH.
+    is_released: bool,
+}
+
+impl InFlightMessage {
+    fn send(
+        self,
+        connection: &mut Connection,
+        topic: &str,
+        qos: QoS,
+        duplicate: bool,
+    ) -> Result<(), ConnectionLost> {
+        if self.is_released {
+            let pubrel = Acknowledgement::new(self.packet_id, ReasonCode::Success);
+            return connection.send(&Packet::PubRel(pubrel));
+        }
+        let payload = self.number.to_be_bytes();
+        let mut publish = message(topic, qos, &payload);
+        publish.packet_id = Some(self.packet_id);
+        publish.duplicate = duplicate;
+        connection.send(&Packet::Publish(publish))
+    }
+}
+
+fn handle_ack(
+    response: &RawPacket,
+    in_flight: &mut VecDeque<InFlightMessage>,
+    connection: &mut Connection,
+) -> Result<(), ConnectionLost> {
+    match response.packet() {
+        Packet::PubAck(ack) => {
+            assert!(!ack.reason.is_error(), "{ack:?}");
+            in_flight.retain(|pending| pending.packet_id != ack.packet_id);
+        }
+        Packet::PubRec(ack) => {
+            assert!(!ack.reason.is_error(), "{ack:?}");
+            let acknowledged = in_flight
+                .iter_mut()
+                .find(|pending| pending.packet_id == ack.packet_id);
+            acknowledged.unwrap().is_released = true;
+            let pubrel = Acknowledgement::new(ack.packet_id, ReasonCode::Success);
+            connection.send(&Packet::PubRel(pubrel))?;
+        }
+        Packet::PubComp(ack) => in_flight.retain(|pending| pending.packet_id != ack.packet_id),
+        Packet::Disconnect(_) => return Err(ConnectionLost),
+        other => panic!("publisher received unexpected {other:?}"),
+    }
+    Ok(())
+}
+
+pub(crate) struct Subscriber<'a> {
+    reconnector: Reconnector<'a>,
+    connection: Connection,
+    report: SubscriberReport,
+    /// Returns true once all expected messages have arrived.
+    is_complete: fn(&ReceivedNumbers) -> bool,
+    /// The IDs of received QoS 2 messages that await PUBREL, used to discard duplicates.
+    awaiting_rel: BTreeSet<PacketId>,
+}
+
+impl<'a> Subscriber<'a> {
+    /// Subscribes to `{name}/+`. The subscriber finishes at the end markers of both publishers.
+    pub(crate) fn new(name: &str, nodes: &'a [SocketAddr]) -> Self {
+        let is_complete = |numbers: &ReceivedNumbers| {
+            numbers
+                .iter()
+                .all(|sequence| sequence.last() == Some(&END_MARKER))
+        };
+        let filter = format!("{name}/+");
+        Self::subscribe(format!("failover-{name}"), &filter, nodes, is_complete)
+    }
+
+    /// Joins a shared subscription to `{name}/+`. All members record into the same `numbers`.
+    pub(crate) fn shared_member(
+        name: &str,
+        nodes: &'a [SocketAddr],
+        numbers: &Arc<Mutex<ReceivedNumbers>>,
+        is_complete: fn(&ReceivedNumbers) -> bool,
+    ) -> Self {
+        let id = format!("failover-{name}-{}", nodes[0]);
+        let mut member = Self::subscribe(id, &format!("$share/group/{name}/+"), nodes, is_complete);
+        member.report.numbers = Arc::clone(numbers);
+        member
+    }
+
+    /// The message numbers received so far.
+    pub(crate) fn numbers(&self) -> Arc<Mutex<ReceivedNumbers>> {
+        Arc::clone(&self.report.numbers)
+    }
+
+    fn subscribe(
+        id: String,
+        filter: &str,
+        nodes: &'a [SocketAddr],
+        is_complete: fn(&ReceivedNumbers) -> bool,
+    ) -> Self {
+        let mut reconnector = Reconnector {
+            client_id: id,
+            nodes,
+            node_index: 0,
+            has_session: false,
+        };
+        let mut connection = reconnector.connect();
+        let mut bytes = Vec::new();
+        let requests = [FilterRequest {
+            filter,
+            options: SubscriptionOptions::from_qos(QoS::ExactlyOnce),
+        }];
+        SubscribeRequests::write(requests, Version::V5, &mut bytes);
+        let subscribe = Packet::Subscribe(Subscribe {
+            packet_id: to_packet_id(1),
+            subscription_id: None,
+            user_properties: Default::default(),
+            requests: SubscribeRequests::from_encoded(&bytes),
+        });
+        let response = connection
+            .send(&subscribe)
+            .and_then(|()| connection.receive(SCENARIO_TIMEOUT));
+        let response = response.ok().flatten().expect("no response to SUBSCRIBE");
+        assert!(
+            matches!(response.packet(), Packet::SubAck(_)),
+            "{:?}",
+            response.packet()
+        );
+        Self {
+            reconnector,
+            connection,
+            report: SubscriberReport::default(),
+            is_complete,
+            awaiting_rel: BTreeSet::new(),
+        }
+    }
+
+    /// Receives until all expected messages have arrived. With `reconnect_interval`, the subscriber
+    /// also moves to the next node that often.
+    pub(crate) fn receive_all(mut self, reconnect_interval: Option<Duration>) -> SubscriberReport {
+        let start = Instant::now();
+        loop {
+            self.report.connections += 1;
+            if self.run_connection(start, reconnect_interval).is_ok() {
+                return self.report;
+            }
+            self.reconnector.node_index += 1;
+            self.connection = self.reconnector.connect();
+        }
+    }
+
+    /// Receives on the current connection. An error tells the caller to move to the next node.
+    fn run_connection(
+        &mut self,
+        start: Instant,
+        reconnect_interval: Option<Duration>,
+    ) -> Result<(), ConnectionLost> {
+        let connected_at = Instant::now();
+        let mut has_received = false;
+        loop {
+            let numbers = self.report.numbers.lock().unwrap();
+            if (self.is_complete)(&numbers) {
+                return Ok(());
+            }
+            let counts = numbers.each_ref().map(Vec::len);
+            drop(numbers);
+            assert!(
+                start.elapsed() < SCENARIO_TIMEOUT,
+                "timed out with {counts:?} received"
+            );
+            // Wait for a first message, or a slow machine could reconnect forever without progress.
+            if has_received
+                && reconnect_interval.is_some_and(|interval| connected_at.elapsed() > interval)
+            {
+                return Err(ConnectionLost);
+            }
+            let incoming = match self.connection.receive(Duration::from_millis(100))? {
+                Some(incoming) => incoming,
+                None => {
+                    // The connection is idle: check that the node is still alive.
+                    self.connection.send(&Packet::PingReq)?;
+                    self.connection
+                        .receive(FAILOVER_TIMEOUT)?
+                        .ok_or(ConnectionLost)?
+                }
+            };
+            if matches!(incoming.packet(), Packet::Publish(_)) && !has_received {
+                has_received = true;
+                self.report.max_resume_delay =
+                    connected_at.elapsed().max(self.report.max_resume_delay);
+            }
+            self.handle_packet(&incoming)?;
+        }
+    }
+
+    fn handle_packet(&mut self, incoming: &RawPacket) -> Result<(), ConnectionLost> {
+        match incoming.packet() {
+            Packet::Publish(publish) => {
+                let number = u32::from_be_bytes(publish.payload.try_into().unwrap());
+                let packet_id = publish.packet_id.expect("expected QoS 1 or 2");
+                let ack = Acknowledgement::new(packet_id, ReasonCode::Success);
+                let is_new = publish.qos != QoS::ExactlyOnce || self.awaiting_rel.insert(packet_id);
+                if is_new {
+                    let mut numbers = self.report.numbers.lock().unwrap();
+                    numbers[usize::from(publish.topic.ends_with('2'))].push(number);
+                }
+                match publish.qos {
+                    QoS::ExactlyOnce => self.connection.send(&Packet::PubRec(ack)),
+                    _ => self.connection.send(&Packet::PubAck(ack)),
+                }
+            }
+            Packet::PubRel(pubrel) => {
+                self.awaiting_rel.remove(&pubrel.packet_id);
+                let ack = Acknowledgement::new(pubrel.packet_id, ReasonCode::Success);
+                self.connection.send(&Packet::PubComp(ack))
+            }
+            Packet::PingResp => Ok(()),
+            Packet::Disconnect(_) => Err(ConnectionLost),
+            other => panic!("subscriber received unexpected {other:?}"),
+        }
+    }
+}

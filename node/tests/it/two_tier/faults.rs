@@ -1,0 +1,506 @@
+//! Fault scenarios for a cluster of three cores (Raft members) and three replicants (which serve
+//! the clients): what clients see when nodes crash, pause or lose their disk.
+//!
+//! Most scenarios run inside `under_traffic`, which checks that messages between the replicants
+//! still arrive once and in order.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use quorate_admin::PageRequest;
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, LastWill, Packet, SubscriptionOptions};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use super::fixture::{TwoTierCluster, connect_v5};
+use super::routing::ALL_QOS;
+use super::shim::Shim;
+use crate::client::{Client, message, to_packet_id};
+use crate::support::block_on_timeout;
+use crate::support::load::quick_or_full;
+use crate::support::wait::{WAIT_TIMEOUT, wait_until};
+
+/// The number of messages sent to a paused node.
+const FLOOD_MESSAGES: u16 = 160;
+/// The number of messages sent to a shared subscription that loses one of its two members.
+const SHARED_MESSAGES: u16 = 20;
+
+/// The delay between two messages of one publisher.
+fn publish_interval() -> Duration {
+    quick_or_full(Duration::from_millis(200), Duration::from_millis(20))
+}
+
+/// The longest times that any client waited during a fault.
+#[derive(Debug, Default)]
+pub(crate) struct MaxWaits {
+    /// The longest wait for a publish to be acknowledged.
+    pub(crate) ack: Duration,
+    /// The longest gap between two QoS 0 messages.
+    pub(crate) qos0_gap: Duration,
+}
+
+/// Runs `fault` while publishing between every pair of the replicants in `nodes`, at every QoS.
+/// Asserts that each message arrives once and in order.
+pub(crate) fn under_traffic(
+    cluster: &mut TwoTierCluster,
+    nodes: &[usize],
+    fault: impl FnOnce(&mut TwoTierCluster),
+) -> MaxWaits {
+    let addresses: Vec<SocketAddr> = nodes.iter().map(|node| cluster.address(*node)).collect();
+    let stop = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let mut streams = Vec::new();
+        for from in &addresses {
+            for to in &addresses {
+                for qos in ALL_QOS {
+                    let topic = format!("traffic/{}/{}/{}", from.port(), to.port(), qos as u8);
+                    // Connect before the fault, because a CONNECT needs the cores.
+                    let mut subscriber = connect_v5(*to, &format!("to/{topic}"));
+                    subscriber.subscribe_to(&topic, qos);
+                    let publisher = connect_v5(*from, &format!("from/{topic}"));
+                    let publisher_thread =
+                        scope.spawn(move || publish_until_stopped(publisher, &topic, qos, stop));
+                    let subscriber_thread = scope.spawn(move || receive_until_end(subscriber));
+                    streams.push((qos, publisher_thread, subscriber_thread));
+                }
+            }
+        }
+        // Catch a panic, so that the traffic threads are still told to stop.
+        let fault_result = catch_unwind(AssertUnwindSafe(|| fault(cluster)));
+        stop.store(true, Ordering::Relaxed);
+        let mut max_waits = MaxWaits::default();
+        for (qos, publisher_thread, subscriber_thread) in streams {
+            let (sent, max_ack_wait) = publisher_thread.join().unwrap();
+            let (received, max_gap) = subscriber_thread.join().unwrap();
+            assert_eq!(received, sent);
+            max_waits.ack = max_ack_wait.max(max_waits.ack);
+            if qos == QoS::AtMostOnce {
+                max_waits.qos0_gap = max_gap.max(max_waits.qos0_gap);
+            }
+        }
+        if let Err(panic) = fault_result {
+            resume_unwind(panic);
+        }
+        max_waits
+    })
+}
+
+/// Publishes numbered messages until `stop` is set, then an end marker. Returns the number of
+/// messages and the longest wait for an acknowledgement.
+fn publish_until_stopped(
+    mut publisher: Client,
+    topic: &str,
+    qos: QoS,
+    stop: &AtomicBool,
+) -> (u32, Duration) {
+    let (mut sent, mut max_wait) = (0_u32, Duration::ZERO);
+    while !stop.load(Ordering::Relaxed) {
+        let start = Instant::now();
+        publisher.publish(&message(topic, qos, &sent.to_be_bytes()));
+        max_wait = max_wait.max(start.elapsed());
+        sent += 1;
+        std::thread::sleep(publish_interval());
+    }
+    publisher.publish(&message(topic, qos, b"end"));
+    (sent, max_wait)
+}
+
+/// Receives numbered messages up to the end marker, asserting their order. Returns their number and
+/// the longest gap between two of them.
+fn receive_until_end(mut subscriber: Client) -> (u32, Duration) {
+    let (mut received, mut max_wait) = (0_u32, Duration::ZERO);
+    loop {
+        let start = Instant::now();
+        let packet = subscriber.receive();
+        max_wait = max_wait.max(start.elapsed());
+        let publish = packet.as_publish();
+        subscriber.acknowledge(&publish);
+        if publish.payload == b"end" {
+            return (received, max_wait);
+        }
+        assert_eq!(publish.payload, received.to_be_bytes());
+        received += 1;
+    }
+}
+
+/// Kills the core that `choose_core` selects. No client is disconnected, publishing continues, and
+/// the core's replicants switch to another core without needing a snapshot.
+pub(crate) fn core_crash(
+    cluster: &mut TwoTierCluster,
+    choose_core: impl FnOnce(&mut TwoTierCluster) -> usize,
+) {
+    let snapshots_before = snapshot_counts(cluster);
+    let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
+        let victim = choose_core(cluster);
+        let affected = replicants_of(cluster, victim);
+        let revisions_before = applied_revisions(cluster, &affected);
+        cluster.cores.nodes[victim].kill();
+        let start = Instant::now();
+        let mut subscriber = connect_v5(cluster.address(0), "first");
+        subscriber.subscribe_to("first", QoS::AtLeastOnce);
+        wait_replication_resumed(cluster, &affected, &revisions_before);
+        let elapsed = start.elapsed();
+        println!(
+            "{} replicants switched to another core within {elapsed:?}",
+            affected.len()
+        );
+        // New subscriptions are delayed by at most one election.
+        let start = Instant::now();
+        for node in 0..cluster.replicants.len() {
+            let mut new_client = connect_v5(cluster.address(node), &format!("late{node}"));
+            new_client.subscribe_to("late", QoS::AtLeastOnce);
+        }
+        let elapsed = start.elapsed();
+        println!("with the core down, three clients connected and subscribed within {elapsed:?}");
+        cluster.cores.nodes[victim].start();
+        cluster.cores.wait_healthy();
+    });
+    println!("a core was killed: {max_waits:?}");
+    assert_eq!(snapshots_before, snapshot_counts(cluster));
+}
+
+/// Returns the indexes of the replicants that replicate from `core`.
+fn replicants_of(cluster: &TwoTierCluster, core: usize) -> Vec<usize> {
+    let metric = format!(
+        "quorate_replicant_upstream{{core=\"{}\"}}",
+        cluster.cores.nodes[core].name
+    );
+    let uses_core = |index: &usize| cluster.replicants[*index].node.metric(&metric) == 1;
+    (0..cluster.replicants.len()).filter(uses_core).collect()
+}
+
+/// Returns the index of the core that the first replicant replicates from.
+pub(crate) fn upstream_of_first_replicant(cluster: &mut TwoTierCluster) -> usize {
+    cluster.cores.wait_healthy();
+    wait_until("the replicant has an upstream core", || {
+        (0..cluster.cores.nodes.len())
+            .find(|core| replicants_of(cluster, *core).contains(&0))
+            .ok_or("no upstream core".to_owned())
+    })
+}
+
+/// Waits until each of `replicants` has applied a revision beyond its entry in `revisions_before`.
+fn wait_replication_resumed(
+    cluster: &TwoTierCluster,
+    replicants: &[usize],
+    revisions_before: &[u64],
+) {
+    wait_until("replication resumes", || {
+        let revisions = applied_revisions(cluster, replicants);
+        let all_advanced = revisions
+            .iter()
+            .zip(revisions_before)
+            .all(|(current, previous)| current > previous);
+        all_advanced
+            .then_some(())
+            .ok_or(format!("{revisions_before:?} {revisions:?}"))
+    });
+}
+
+fn applied_revisions(cluster: &TwoTierCluster, replicants: &[usize]) -> Vec<u64> {
+    let nodes = replicants
+        .iter()
+        .map(|index| &cluster.replicants[*index].node);
+    let revisions = nodes.map(|node| node.metric("quorate_replicant_applied_revision"));
+    revisions.collect()
+}
+
+/// Kills and restarts all cores. Publishing continues, and no replicant needs a snapshot.
+pub(crate) fn all_cores_crash(cluster: &mut TwoTierCluster) {
+    let snapshots_before = snapshot_counts(cluster);
+    let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
+        let revisions_before = applied_revisions(cluster, &[0, 1, 2]);
+        for core in &mut cluster.cores.nodes {
+            core.kill();
+        }
+        for core in cluster.cores.nodes.iter_mut().rev() {
+            core.start();
+        }
+        cluster.cores.wait_healthy();
+        let start = Instant::now();
+        cluster.replicants[0].wait_ready();
+        let mut new_client = connect_v5(cluster.address(0), "later");
+        new_client.subscribe_to("later", QoS::AtLeastOnce);
+        wait_replication_resumed(cluster, &[0, 1, 2], &revisions_before);
+        let elapsed = start.elapsed();
+        println!("all replicants resumed replication within {elapsed:?}");
+    });
+    println!("all cores were killed: {max_waits:?}");
+    assert_eq!(snapshots_before, snapshot_counts(cluster));
+}
+
+/// Injects I/O errors into one core. It logs the error and exits, and clients are unaffected.
+pub(crate) fn disk_failure(cluster: &mut TwoTierCluster) {
+    let shim = Shim::new();
+    let victim = cluster.cores.follower_index();
+    let core = &mut cluster.cores.nodes[victim];
+    core.environment = shim.environment(&core.dir).into();
+    core.kill();
+    core.start();
+    cluster.cores.wait_healthy();
+    for (fault, expected_error) in [
+        ("eio", "Input/output error"),
+        ("enospc", "No space left on device"),
+    ] {
+        let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
+            shim.set(fault);
+            let mut new_client = connect_v5(cluster.address(0), "unaware");
+            new_client.subscribe_to("unaware", QoS::AtLeastOnce);
+            let core = &mut cluster.cores.nodes[victim];
+            core.wait_for_exit();
+            let log = core.log_tail();
+            assert!(log.contains(expected_error), "{log}");
+            shim.set("none");
+            core.start();
+            cluster.cores.wait_healthy();
+        });
+        println!("the disk of a core failed with {fault}: {max_waits:?}");
+    }
+}
+
+/// Kills two of the three cores. Replicants serve normally until their leases expire. They then
+/// withhold acknowledgements until the quorum returns, but lose nothing and keep delivering QoS 0
+/// messages.
+pub(crate) fn quorum_loss(cluster: &mut TwoTierCluster) {
+    let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
+        let survivor = cluster.cores.follower_index();
+        let is_victim = |index: &usize| *index != survivor;
+        let victims: Vec<usize> = (0..3).filter(is_victim).collect();
+        let mut subscriber = connect_v5(cluster.address(1), "subscriber");
+        subscriber.subscribe_to("talk", QoS::AtMostOnce);
+        // Connecting after the SUBACK ensures that this node has the route.
+        let mut blocked_client = connect_v5(cluster.address(0), "held");
+        let start = Instant::now();
+        for victim in &victims {
+            cluster.cores.nodes[*victim].kill();
+        }
+        wait_fenced(cluster);
+        let elapsed = start.elapsed();
+        println!("without a quorum, nodes kept serving for {elapsed:?}");
+        let mut publish = message("held", QoS::AtLeastOnce, b"!");
+        publish.packet_id = Some(to_packet_id(1));
+        blocked_client.send(&Packet::Publish(publish));
+        blocked_client.expect_nothing_pending();
+        let mut newcomer = Client::open(cluster.address(0), Version::V5);
+        newcomer.send(&Packet::Connect(Connect::new(Version::V5, "newcomer")));
+        newcomer.expect_refusal(ReasonCode::ServerUnavailable);
+        blocked_client.publish(&message("talk", QoS::AtMostOnce, b"still"));
+        subscriber.expect_message("talk", b"still");
+        // Sent last, because a pending SUBSCRIBE delays the client's later publishes.
+        let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+        blocked_client.send_subscribe(2, &[("later", options)]);
+        blocked_client.expect_nothing_pending();
+        for victim in victims {
+            cluster.cores.nodes[victim].start();
+        }
+        cluster.cores.wait_healthy();
+        for replicant in &cluster.replicants {
+            replicant.wait_ready();
+        }
+        let responses = [blocked_client.receive(), blocked_client.receive()];
+        let has_response = |predicate: fn(&Packet<'_>) -> bool| {
+            responses
+                .iter()
+                .any(|response| predicate(&response.packet()))
+        };
+        assert!(has_response(|packet| matches!(packet, Packet::PubAck(_))));
+        assert!(has_response(|packet| matches!(packet, Packet::SubAck(_))));
+    });
+    println!("two of three cores were killed: {max_waits:?}");
+}
+
+/// Waits until every replicant is fenced: its lease has run out and it reports itself not ready.
+pub(crate) fn wait_fenced(cluster: &TwoTierCluster) {
+    wait_until("the replicants are fenced", || {
+        let replicants = cluster.replicants.iter();
+        let ready_flags =
+            replicants.map(|replicant| replicant.node.metric("quorate_replicant_ready"));
+        let ready_count = ready_flags.sum::<u64>();
+        (ready_count == 0)
+            .then_some(())
+            .ok_or(format!("{ready_count} still ready"))
+    });
+    for replicant in &cluster.replicants {
+        let response = replicant
+            .node
+            .http_get("/readyz")
+            .expect("no response from the node");
+        assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+    }
+}
+
+fn snapshot_counts(cluster: &TwoTierCluster) -> Vec<u64> {
+    let replicants = cluster.replicants.iter();
+    let counts =
+        replicants.map(|replicant| replicant.node.metric("quorate_replicant_snapshots_total"));
+    counts.collect()
+}
+
+/// Pauses a replicant. A SUBACK on another node waits for it for only a quarter of a second.
+/// Publishers to the paused node's clients get backpressure; other publishers are unaffected.
+pub(crate) fn replicant_pause(cluster: &TwoTierCluster) {
+    let mut paused_subscriber = connect_v5(cluster.address(2), "slow");
+    paused_subscriber.subscribe_to("slow", QoS::AtLeastOnce);
+    let mut flood_publisher = connect_v5(cluster.address(0), "flood");
+    cluster.replicants[2].node.pause();
+    let flood_thread = std::thread::spawn(move || {
+        // Several times what the forwarding queue and the socket buffers can hold.
+        let payload = vec![0; 40 * 1024 * 1024 / usize::from(FLOOD_MESSAGES)];
+        for number in 1..=FLOOD_MESSAGES {
+            let mut publish = message("slow", QoS::AtLeastOnce, &payload);
+            publish.packet_id = Some(to_packet_id(number));
+            flood_publisher.send(&Packet::Publish(publish));
+        }
+        flood_publisher
+    });
+    let mut subscriber = connect_v5(cluster.address(0), "unaffected");
+    let start = Instant::now();
+    subscriber.subscribe_to("unaffected", QoS::AtLeastOnce);
+    let elapsed = start.elapsed();
+    println!("a SUBACK with a paused replicant took {elapsed:?}");
+    let mut publishers =
+        [0, 1].map(|node| connect_v5(cluster.address(node), &format!("publisher{node}")));
+    for number in 0..quick_or_full(16, FLOOD_MESSAGES) {
+        let publisher = &mut publishers[usize::from(number) % 2];
+        publisher.publish(&message(
+            "unaffected",
+            QoS::AtLeastOnce,
+            &number.to_be_bytes(),
+        ));
+        let received = subscriber.receive();
+        assert_eq!(received.as_publish().payload, number.to_be_bytes());
+        subscriber.acknowledge(&received.as_publish());
+    }
+    // The flood is still blocked, so the other clients did not wait for the lease to expire.
+    assert!(!flood_thread.is_finished());
+    cluster.replicants[2].node.resume();
+    for _ in 0..FLOOD_MESSAGES {
+        let received = paused_subscriber.receive();
+        paused_subscriber.acknowledge(&received.as_publish());
+    }
+    let mut flood_publisher = flood_thread.join().unwrap();
+    for _ in 0..FLOOD_MESSAGES {
+        assert!(matches!(
+            flood_publisher.receive().packet(),
+            Packet::PubAck(_)
+        ));
+    }
+    cluster.replicants[2].wait_ready();
+}
+
+/// Connects a client with a will on `will/{id}`.
+fn connect_with_will(address: SocketAddr, id: &str) -> Client {
+    let topic = format!("will/{id}");
+    let mut connect = Connect::new(Version::V5, id);
+    connect.will = Some(LastWill {
+        topic: &topic,
+        payload: b"gone",
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        delay_s: 0,
+        properties: Default::default(),
+    });
+    let mut client = Client::open(address, Version::V5);
+    client.connect(&connect);
+    client
+}
+
+fn expect_will(will_watcher: &mut Client, topic: &str) {
+    let received = will_watcher.receive();
+    let publish = received.as_publish();
+    assert_eq!((publish.topic, publish.payload), (topic, &b"gone"[..]));
+    will_watcher.acknowledge(&publish);
+}
+
+/// Asserts that `member` receives every shared message, including those first assigned to the
+/// member that died.
+fn expect_all_shared_messages(member: &mut Client) {
+    let mut payloads = BTreeSet::new();
+    for _ in 0..SHARED_MESSAGES {
+        let received = member.receive();
+        let publish = received.as_publish();
+        payloads.insert(publish.payload.to_vec());
+        member.acknowledge(&publish);
+    }
+    assert_eq!(payloads.len(), usize::from(SHARED_MESSAGES));
+    member.expect_nothing_pending();
+}
+
+/// Kills a replicant. Publishers to its clients wait until the cluster marks it down; other
+/// publishers do not. Its clients' wills are published once, and they can reconnect elsewhere.
+pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
+    let mut victim_subscriber = connect_v5(cluster.address(2), "victim");
+    victim_subscriber.subscribe_to("to/victim", QoS::AtLeastOnce);
+    let mut will_watcher = connect_v5(cluster.address(0), "will-watcher");
+    will_watcher.subscribe_to("will/#", QoS::AtLeastOnce);
+    let will_clients =
+        ["returns", "stays away"].map(|id| connect_with_will(cluster.address(2), id));
+    let mut members =
+        [0, 2].map(|node| connect_v5(cluster.address(node), &format!("member{node}")));
+    for member in &mut members {
+        member.subscribe_to("$share/group/work", QoS::AtLeastOnce);
+    }
+    let mut work_publisher = connect_v5(cluster.address(1), "work-publisher");
+    let max_waits = under_traffic(cluster, &[0, 1], |cluster| {
+        // Pause first, so that the node is assigned its share of the messages but acknowledges
+        // none.
+        cluster.replicants[2].node.pause();
+        for number in 1..=SHARED_MESSAGES {
+            let payload = number.to_be_bytes();
+            let mut publish = message("work", QoS::AtLeastOnce, &payload);
+            publish.packet_id = Some(to_packet_id(number));
+            work_publisher.send(&Packet::Publish(publish));
+        }
+        cluster.replicants[2].node.kill();
+        // When a client reconnects elsewhere, the will of its previous connection is published.
+        let reconnected = connect_with_will(cluster.address(1), "returns");
+        expect_will(&mut will_watcher, "will/returns");
+        reconnected.disconnect();
+        let mut publisher = connect_v5(cluster.address(0), "waits");
+        let start = Instant::now();
+        publisher.publish(&message("to/victim", QoS::AtLeastOnce, b"?"));
+        let elapsed = start.elapsed();
+        println!("the node was marked down after {elapsed:?}");
+        let admin = cluster.replicants[0].node.admin_client();
+        let page_request = PageRequest {
+            from: None,
+            limit: 9,
+        };
+        let routes = block_on_timeout(WAIT_TIMEOUT, admin.match_routes("to/victim", &page_request));
+        assert_eq!(routes.unwrap().unwrap().routes, []);
+        let mut moved_subscriber = connect_v5(cluster.address(1), "victim");
+        moved_subscriber.subscribe_to("to/victim", QoS::AtLeastOnce);
+        // Connecting after the SUBACK ensures that this node has the route.
+        let mut publisher = connect_v5(cluster.address(0), "again");
+        publisher.publish(&message("to/victim", QoS::AtLeastOnce, b"again"));
+        assert_eq!(moved_subscriber.receive().as_publish().payload, b"again");
+        expect_will(&mut will_watcher, "will/stays away");
+        expect_all_shared_messages(&mut members[0]);
+    });
+    drop(will_clients);
+    println!("a replicant was killed: {max_waits:?}");
+    cluster.replicants[2].node.start();
+    cluster.replicants[2].wait_ready();
+    // Restart with an empty data directory, like a container without a volume.
+    let node = &mut cluster.replicants[2].node;
+    node.kill();
+    std::fs::remove_dir_all(&node.dir).unwrap();
+    node.start();
+    cluster.replicants[2].wait_ready();
+    wait_until("the replicant is listed exactly once", || {
+        let status = cluster.cores.nodes[0].status()?;
+        let name = &cluster.replicants[2].node.name;
+        let count = status
+            .nodes
+            .iter()
+            .filter(|node| node.name == *name)
+            .count();
+        (count == 1).then_some(()).ok_or(format!("{status:?}"))
+    });
+    // The restarts must not publish any will again.
+    will_watcher.expect_nothing_pending();
+}

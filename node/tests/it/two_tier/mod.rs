@@ -1,0 +1,233 @@
+//! Tests of two-tier clusters, in which cores hold the replicated state and replicants serve MQTT
+//! clients. Every node is a real process, subjected to crashes, pauses and partitions.
+//!
+//! - `fixture`, `failover_clients`, `udp_proxy`: the cluster, clients and network under test.
+//! - `routing`, `sessions`, `faults`, `partitions`, `admin_api`: scenarios that this file runs.
+//! - `rejected_replicants`, `shared_strategies`: self-contained tests.
+
+mod admin_api;
+mod failover_clients;
+mod faults;
+pub(crate) mod fixture;
+mod partitions;
+mod rejected_replicants;
+mod routing;
+mod sessions;
+mod shared_strategies;
+#[path = "../../../../raft-store/tests/it/common/shim.rs"]
+#[allow(dead_code, unreachable_pub)]
+mod shim;
+mod udp_proxy;
+
+use std::time::Duration;
+
+use fixture::TwoTierCluster;
+use partitions::Partition;
+use quorate_faults::LoopDisk;
+
+use crate::support::load::{exclusive_cpu_if_full, quick_or_full};
+
+/// Indexes of the replicants that the session scenarios connect their clients to.
+const SUBSCRIBER_NODE: usize = 0;
+const PUBLISHER_NODE: usize = 2;
+
+/// Runs `scenario` on three cores and three replicants with default timeouts.
+fn with_cluster(scenario: impl FnOnce(&mut TwoTierCluster)) {
+    let _cpu_guard = exclusive_cpu_if_full();
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = TwoTierCluster::start(dir.path(), 3, 3);
+    scenario(&mut cluster);
+}
+
+#[test]
+fn messages_are_routed_between_nodes() {
+    with_cluster(|cluster| {
+        routing::delivery_between_every_node_pair(cluster);
+        routing::subscription_is_visible_after_suback(cluster, quick_or_full(400, 10_000));
+        routing::puback_reports_no_matching_subscribers(cluster);
+        routing::retained_message_is_visible_on_every_node(cluster);
+        routing::takeover_across_nodes(cluster);
+        routing::delivery_from_v5_to_v3(cluster);
+        admin_api::manage_clients_from_any_node(cluster);
+        sessions::offline_session_keeps_order_across_publishers(cluster);
+    });
+}
+
+#[test]
+fn shared_subscriptions_span_nodes() {
+    with_cluster(|cluster| {
+        routing::shared_subscription_delivers_once(cluster);
+        routing::shared_subscription_skips_offline_members(cluster);
+        routing::shared_subscription_redelivers_on_node_shutdown(cluster);
+    });
+}
+
+#[test]
+fn traffic_survives_a_core_crash() {
+    with_cluster(|cluster| {
+        faults::core_crash(cluster, |cluster| cluster.cores.follower_index());
+        faults::core_crash(cluster, |cluster| cluster.cores.leader_index());
+        faults::core_crash(cluster, faults::upstream_of_first_replicant);
+    });
+}
+
+#[test]
+fn traffic_survives_quorum_loss() {
+    with_cluster(faults::quorum_loss);
+}
+
+#[test]
+fn traffic_survives_a_restart_of_all_cores() {
+    with_cluster(faults::all_cores_crash);
+}
+
+#[test]
+fn traffic_survives_a_disk_failure() {
+    with_cluster(faults::disk_failure);
+}
+
+#[test]
+fn traffic_survives_a_replicant_crash() {
+    with_cluster(faults::replicant_crash);
+}
+
+#[test]
+fn paused_replicant_blocks_only_its_publishers() {
+    with_cluster(|cluster| {
+        faults::replicant_pause(cluster);
+    });
+}
+
+#[test]
+fn sessions_survive_a_crash_of_the_subscriber_node() {
+    with_cluster(|cluster| {
+        sessions::replicant_crash(cluster, "subscriber", SUBSCRIBER_NODE);
+    });
+}
+
+#[test]
+fn sessions_survive_a_crash_of_the_publisher_node() {
+    with_cluster(|cluster| {
+        sessions::replicant_crash(cluster, "publisher", PUBLISHER_NODE);
+    });
+}
+
+#[test]
+fn sessions_survive_a_core_crash() {
+    with_cluster(|cluster| {
+        // The first core formed the cluster and leads the shards.
+        for core in 0..quick_or_full(1, 3) {
+            sessions::core_crash(cluster, &format!("core{core}"), &[core]);
+        }
+    });
+}
+
+#[test]
+fn sessions_survive_quorum_loss() {
+    with_cluster(|cluster| {
+        sessions::core_crash(cluster, "majority", &[0, 1]);
+    });
+}
+
+#[test]
+fn sessions_survive_a_full_restart() {
+    with_cluster(|cluster| {
+        sessions::full_cluster_crash(cluster, "everything", None);
+    });
+}
+
+#[test]
+fn sessions_survive_a_paused_replicant() {
+    with_cluster(sessions::replicant_pause);
+}
+
+#[test]
+fn sessions_and_shared_subscriptions_follow_reconnecting_clients() {
+    with_cluster(|cluster| {
+        let reconnect_interval = Some(Duration::from_millis(200));
+        sessions::check_session(cluster, "reconnecting", reconnect_interval, |_| {});
+        sessions::check_shared_subscription(
+            cluster,
+            "reconnecting-group",
+            reconnect_interval,
+            |_| {},
+        );
+    });
+}
+
+#[test]
+fn shared_subscriptions_deliver_every_message() {
+    with_cluster(|cluster| {
+        sessions::check_shared_subscription(cluster, "no-fault", None, |_| {});
+        sessions::stalled_member_does_not_block_group(cluster);
+    });
+}
+
+#[test]
+fn shared_subscriptions_survive_a_replicant_crash() {
+    with_cluster(|cluster| {
+        sessions::check_shared_subscription(cluster, "member", None, |cluster| {
+            cluster.replicants[0].node.kill();
+        });
+    });
+}
+
+#[test]
+fn shared_subscriptions_survive_a_leader_crash() {
+    with_cluster(|cluster| {
+        sessions::check_shared_subscription(cluster, "leader-crash", None, |cluster| {
+            let leader = cluster.cores.leader_index();
+            cluster.cores.nodes[leader].kill();
+            cluster.cores.nodes[leader].start();
+        });
+        cluster.cores.wait_healthy();
+    });
+}
+
+/// All nodes share one loop device, so they lose power simultaneously.
+#[test]
+#[ignore = "mounts a file system, which needs root; .ci/full disk"]
+fn sessions_survive_cluster_power_loss() {
+    let mut disk = LoopDisk::new().unwrap();
+    let mut cluster = TwoTierCluster::start(&disk.mount_point(), 3, 3);
+    for round in 1..=10 {
+        let name = format!("power{round}");
+        sessions::full_cluster_crash(&mut cluster, &name, Some(&mut disk));
+    }
+    cluster
+        .replicants
+        .iter_mut()
+        .for_each(|replicant| replicant.node.kill());
+    cluster.cores.nodes.iter_mut().for_each(|core| core.kill());
+}
+
+#[test]
+fn isolated_replicant_is_fenced_and_redirects_its_clients() {
+    let dir = tempfile::tempdir().unwrap();
+    partitions::partitioned_replicant_is_fenced(dir.path(), Partition::FromAllNodes);
+}
+
+#[test]
+fn replicant_cut_off_from_cores_is_fenced_and_redirects_its_clients() {
+    let dir = tempfile::tempdir().unwrap();
+    partitions::partitioned_replicant_is_fenced(dir.path(), Partition::FromCores);
+}
+
+#[test]
+fn replicants_keep_their_clients_while_all_cores_are_down() {
+    let dir = tempfile::tempdir().unwrap();
+    partitions::replicant_redirects_only_when_fully_isolated(dir.path());
+}
+
+#[test]
+fn replicant_keeps_serving_with_fencing_disabled() {
+    let dir = tempfile::tempdir().unwrap();
+    partitions::replicant_serves_without_lease(dir.path());
+}
+
+#[test]
+fn core_relays_messages_between_partitioned_replicants() {
+    let _cpu_guard = exclusive_cpu_if_full();
+    let dir = tempfile::tempdir().unwrap();
+    partitions::core_relays_across_broken_link(dir.path());
+}

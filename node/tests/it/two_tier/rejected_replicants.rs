@@ -1,0 +1,158 @@
+//! Tests of replicants (nodes that serve clients but are not Raft members) that cannot join a
+//! cluster, because of missing settings, wrong credentials or an incompatible protocol version.
+//! Each must report why.
+
+use std::path::Path;
+
+use quorate_admin::api::TokenRole;
+
+use crate::support::assertions::{EXIT_CONFIG, assert_refused};
+use crate::support::node::Node;
+use crate::support::ports::free_port;
+use crate::support::wait::wait_until;
+
+#[test]
+fn replicant_without_discovery_fails_to_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(dir.path(), "rep1");
+    node.settings = vec!["node.roles=replicant".to_owned()];
+    let output = node.start_expecting_failure();
+    let expected_error = [
+        "cluster.discovery_strategy",
+        "`manual` works only for cores",
+    ];
+    assert_refused(
+        &output,
+        EXIT_CONFIG,
+        &expected_error,
+        "set cluster.discovery_strategy",
+    );
+    assert!(!node.dir.exists(), "{}", node.dir.display());
+}
+
+/// A token or cookie is only required until the replicant has been admitted once.
+#[test]
+fn replicant_without_token_or_cookie_fails_to_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(dir.path(), "rep1");
+    node.settings = [
+        "node.roles=replicant",
+        "cluster.discovery_strategy=static",
+        "cluster.static.seeds=core1@127.0.0.1",
+    ]
+    .map(str::to_owned)
+    .to_vec();
+    let output = node.start_expecting_failure();
+    let expected_error = ["node.token", "needs a join token or the cluster's cookie"];
+    assert_refused(
+        &output,
+        EXIT_CONFIG,
+        &expected_error,
+        "quorate token create --role replicant",
+    );
+}
+
+/// A rejected replicant keeps retrying but logs the reason only once, and never becomes a member.
+#[test]
+fn replicant_with_wrong_token_or_cluster_name_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let core = Node::start_standalone(dir.path(), "core1");
+    let foreign_core = Node::start_standalone(dir.path(), "other1");
+    let cases = [
+        (
+            "quorate",
+            core.create_core_token(),
+            "the token is for the role core",
+        ),
+        (
+            "quorate",
+            replicant_token(&foreign_core),
+            "does not belong to the cluster that the token names",
+        ),
+        (
+            "elsewhere",
+            replicant_token(&core),
+            "belongs to cluster quorate",
+        ),
+    ];
+    let replicants = cases
+        .iter()
+        .enumerate()
+        .map(|(number, (cluster_name, token, _))| {
+            let mut node = replicant_for(dir.path(), &format!("rep{number}"), &core, token);
+            node.settings.push(format!("cluster.name={cluster_name}"));
+            node.start();
+            node
+        });
+    let replicants: Vec<Node> = replicants.collect();
+    wait_until("the core has rejected several attempts", || {
+        let rejections = core.metric("quorate_peer_rejections_total");
+        (rejections > 2).then_some(()).ok_or(rejections.to_string())
+    });
+    for (node, (_, _, reason)) in replicants.iter().zip(cases) {
+        wait_until("the replicant logs why it was rejected", || {
+            let log = node.full_log();
+            log.contains(reason).then_some(()).ok_or(log)
+        });
+        assert_eq!(node.full_log().matches(reason).count(), 1);
+    }
+    assert_eq!(core.status().unwrap().nodes.len(), 1);
+}
+
+/// With an incompatible protocol version, a new replicant is not admitted and an existing member
+/// does not become ready.
+#[test]
+fn replicant_with_incompatible_protocol_is_rejected() {
+    const VERSION_ERROR: &str =
+        "it speaks protocols 7 to 7, this build 1 to 1; upgrade the older one";
+    let dir = tempfile::tempdir().unwrap();
+    let core = Node::start_standalone(dir.path(), "core1");
+    let new_replicant = |name| replicant_for(dir.path(), name, &core, &replicant_token(&core));
+    let mut member = new_replicant("rep1");
+    member.start();
+    wait_until("the member is ready", || {
+        is_ready(&member).then_some(()).ok_or(member.log_tail())
+    });
+    member.terminate();
+    for mut node in [member, new_replicant("rep2")] {
+        let rejection_count = || core.metric("quorate_peer_rejections_total");
+        let rejections_before = rejection_count();
+        node.environment = vec![("SPEAK_QUORATE_PROTOCOL", "7".to_owned())];
+        node.start();
+        wait_until("the replicant logs the version mismatch", || {
+            let log = node.full_log();
+            log.contains(VERSION_ERROR).then_some(()).ok_or(log)
+        });
+        wait_until("the core has rejected several attempts", || {
+            let rejections = rejection_count() - rejections_before;
+            (rejections > 2).then_some(()).ok_or(rejections.to_string())
+        });
+        assert!(!is_ready(&node));
+    }
+    // For each replicant, the core logs the first rejection and at most one repeat.
+    let log_count = core.full_log().matches(VERSION_ERROR).count();
+    assert!((2..=4).contains(&log_count), "{}", core.full_log());
+    assert_eq!(core.status().unwrap().nodes.len(), 2);
+}
+
+fn replicant_token(core: &Node) -> String {
+    core.create_token(TokenRole::Replicant, 600)
+}
+
+/// Configures, but does not start, a replicant with `core` as its only seed.
+fn replicant_for(dir: &Path, name: &str, core: &Node, token: &str) -> Node {
+    let mut node = Node::new(dir, name);
+    node.settings = vec![
+        "node.roles=replicant".to_owned(),
+        format!("node.token={token}"),
+        "cluster.discovery_strategy=static".to_owned(),
+        format!("cluster.static.seeds={}", core.core_address()),
+        format!("listeners.tcp.default.bind=127.0.0.1:{}", free_port()),
+    ];
+    node
+}
+
+fn is_ready(node: &Node) -> bool {
+    let response = node.http_get("/readyz");
+    response.is_some_and(|response| response.starts_with("HTTP/1.1 200"))
+}

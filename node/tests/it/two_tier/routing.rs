@@ -1,0 +1,256 @@
+//! Message routing scenarios: clients connected to different nodes of a cluster must behave as if
+//! they were connected to a single broker.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use super::fixture::{TwoTierCluster, connect_v5};
+use crate::client::{Client, message};
+use crate::support::load::quick_or_full;
+use crate::support::wait::wait_until;
+
+pub(crate) const ALL_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
+
+fn message_count() -> u32 {
+    quick_or_full(20, 200)
+}
+
+pub(crate) fn delivery_between_every_node_pair(cluster: &TwoTierCluster) {
+    let node_count = cluster.replicants.len();
+    for to in 0..node_count {
+        for from in 0..node_count {
+            for qos in ALL_QOS {
+                let topic = format!("pair/{from}/{to}/{}", qos as u8);
+                let mut subscriber = connect_v5(cluster.address(to), &format!("s-{topic}"));
+                subscriber.subscribe_to(&topic, qos);
+                let mut publisher = connect_v5(cluster.address(from), &format!("p-{topic}"));
+                for number in 0..message_count() {
+                    publisher.publish(&message(&topic, qos, &number.to_be_bytes()));
+                }
+                for number in 0..message_count() {
+                    let received = subscriber.receive();
+                    let publish = received.as_publish();
+                    let actual = (publish.payload, publish.qos, publish.topic);
+                    assert_eq!(actual, (&number.to_be_bytes()[..], qos, &topic[..]));
+                    subscriber.acknowledge(&publish);
+                }
+            }
+        }
+    }
+}
+
+/// A message published on another node after the SUBACK reaches the subscriber.
+pub(crate) fn subscription_is_visible_after_suback(cluster: &TwoTierCluster, total_rounds: u32) {
+    const CLIENTS: u32 = 40;
+    std::thread::scope(|scope| {
+        for number in 0..CLIENTS {
+            scope.spawn(move || {
+                let (subscriber_node, publisher_node) =
+                    (number as usize % 3, (number as usize + 1) % 3);
+                let mut subscriber = connect_v5(
+                    cluster.address(subscriber_node),
+                    &format!("subscriber{number}"),
+                );
+                let mut publisher = connect_v5(
+                    cluster.address(publisher_node),
+                    &format!("publisher{number}"),
+                );
+                for round in 0..total_rounds / CLIENTS {
+                    let topic = format!("seen/{number}/{round}");
+                    subscriber.subscribe_to(&topic, QoS::AtMostOnce);
+                    publisher.publish(&message(&topic, QoS::AtMostOnce, b"now"));
+                    assert_eq!(subscriber.receive().as_publish().topic, topic);
+                    subscriber.unsubscribe(&[&topic]);
+                }
+            });
+        }
+    });
+}
+
+pub(crate) fn puback_reports_no_matching_subscribers(cluster: &TwoTierCluster) {
+    let mut publisher = connect_v5(cluster.address(0), "no-match");
+    publisher.send(&Packet::Publish(message(
+        "unsubscribed",
+        QoS::AtLeastOnce,
+        b"?",
+    )));
+    match publisher.receive().packet() {
+        Packet::PubAck(ack) => assert_eq!(ack.reason, ReasonCode::NoMatchingSubscribers),
+        other => panic!("expected a PUBACK, got {other:?}"),
+    }
+}
+
+pub(crate) fn retained_message_is_visible_on_every_node(cluster: &TwoTierCluster) {
+    let mut publisher = connect_v5(cluster.address(0), "retainer");
+    let mut retained = message("retained/here", QoS::AtLeastOnce, b"first");
+    retained.retain = true;
+    publisher.publish(&retained);
+    retained.payload = b"last";
+    publisher.publish(&retained);
+    for node in 0..cluster.replicants.len() {
+        let mut late_subscriber = connect_v5(cluster.address(node), &format!("late{node}"));
+        late_subscriber.subscribe_to("retained/#", QoS::AtLeastOnce);
+        let received = late_subscriber.receive();
+        let publish = received.as_publish();
+        assert_eq!((publish.payload, publish.retain), (&b"last"[..], true));
+    }
+}
+
+/// With a group member and a publisher on every node, each message is delivered exactly once.
+pub(crate) fn shared_subscription_delivers_once(cluster: &TwoTierCluster) {
+    const TOTAL: usize = 300;
+    let node_count = cluster.replicants.len();
+    let mut members: Vec<Client> = (0..node_count)
+        .map(|node| {
+            let mut member = connect_v5(cluster.address(node), &format!("member{node}"));
+            member.subscribe_to("$share/g/work/+", QoS::AtLeastOnce);
+            member
+        })
+        .collect();
+    let mut publishers: Vec<Client> = (0..node_count)
+        .map(|node| connect_v5(cluster.address(node), &format!("producer{node}")))
+        .collect();
+    for number in 0..TOTAL {
+        let payload = (number as u32).to_be_bytes();
+        let job = message("work/a", QoS::AtLeastOnce, &payload);
+        publishers[number % node_count].publish(&job);
+    }
+    let mut shares = vec![Vec::<u32>::new(); node_count];
+    wait_until("every message is delivered", || {
+        for (member, share) in members.iter_mut().zip(&mut shares) {
+            let socket = member.socket.as_ref().unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_millis(500)))
+                .unwrap();
+            while let Some(received) = member.receive_unless_timed_out() {
+                let publish = received.as_publish();
+                share.push(u32::from_be_bytes(publish.payload.try_into().unwrap()));
+                member.acknowledge(&publish);
+            }
+        }
+        let count: usize = shares.iter().map(Vec::len).sum();
+        (count >= TOTAL).then_some(()).ok_or(count.to_string())
+    });
+    // Members are chosen at random, so each gets a substantial share.
+    for share in &shares {
+        assert!(share.len() > TOTAL / node_count / 3, "{shares:?}");
+    }
+    let mut all_numbers: Vec<u32> = shares.concat();
+    all_numbers.sort_unstable();
+    assert!(
+        all_numbers.iter().copied().eq(0..TOTAL as u32),
+        "{all_numbers:?}"
+    );
+}
+
+/// Messages of a shared subscription skip an offline member, and those that a departing member has
+/// not acknowledged are redelivered to a member on another node.
+pub(crate) fn shared_subscription_skips_offline_members(cluster: &TwoTierCluster) {
+    const TOTAL: u16 = 60;
+    let mut members = [0, 1].map(|node| connect_v5(cluster.address(node), &format!("crew{node}")));
+    for member in &mut members {
+        member.subscribe_to("$share/crew/job", QoS::AtLeastOnce);
+    }
+    let mut offline_member = Client::open(cluster.address(2), Version::V5);
+    offline_member.connect(&Connect {
+        session_expiry_s: Some(600),
+        ..Connect::new(Version::V5, "absent")
+    });
+    offline_member.subscribe_to("$share/crew/job", QoS::AtLeastOnce);
+    offline_member.disconnect();
+    for node in [1, 2] {
+        let mut publisher = connect_v5(cluster.address(node), "producer");
+        for number in 0..TOTAL / 2 {
+            let payload = [node as u8, number as u8];
+            publisher.publish(&message("job", QoS::AtLeastOnce, &payload));
+        }
+    }
+    let [mut remaining_member, departing_member] = members;
+    // This member leaves without having acknowledged anything.
+    departing_member.disconnect();
+    let mut payloads = BTreeSet::new();
+    for _ in 0..TOTAL {
+        let received = remaining_member.receive();
+        let publish = received.as_publish();
+        payloads.insert(publish.payload.to_vec());
+        remaining_member.acknowledge(&publish);
+    }
+    assert_eq!(payloads.len(), usize::from(TOTAL));
+    remaining_member.expect_nothing_pending();
+}
+
+/// When a node shuts down, the messages that its group members have not acknowledged are
+/// redelivered to a member on another node.
+pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut TwoTierCluster) {
+    const TOTAL: u16 = 300;
+    const DEPARTING_MEMBERS: usize = 6;
+    let mut remaining_member = connect_v5(cluster.address(0), "stays");
+    remaining_member.subscribe_to("$share/shift/task", QoS::AtLeastOnce);
+    // Enough members to cover all of the node's broker threads.
+    let departing_members: Vec<Client> = (0..DEPARTING_MEMBERS)
+        .map(|number| {
+            let mut member = connect_v5(cluster.address(2), &format!("shift{number}"));
+            member.subscribe_to("$share/shift/task", QoS::AtLeastOnce);
+            member
+        })
+        .collect();
+    let mut publisher = connect_v5(cluster.address(1), "producer");
+    for number in 0..TOTAL {
+        let payload = number.to_be_bytes();
+        publisher.publish(&message("task", QoS::AtLeastOnce, &payload));
+    }
+    // They acknowledge nothing, and close their sockets once the node disconnects them.
+    let drain_thread = std::thread::spawn(move || {
+        for mut member in departing_members {
+            while let Some(received) = member.try_receive() {
+                if matches!(received.packet(), Packet::Disconnect(_)) {
+                    break;
+                }
+            }
+        }
+    });
+    assert!(cluster.replicants[2].node.terminate().success());
+    drain_thread.join().unwrap();
+    let mut payloads = BTreeSet::new();
+    while payloads.len() < usize::from(TOTAL) {
+        let received = remaining_member.receive();
+        let publish = received.as_publish();
+        payloads.insert(publish.payload.to_vec());
+        remaining_member.acknowledge(&publish);
+    }
+    cluster.replicants[2].node.start();
+    cluster.replicants[2].wait_ready();
+}
+
+/// When a client ID connects to another node, the first node disconnects the old connection.
+pub(crate) fn takeover_across_nodes(cluster: &TwoTierCluster) {
+    for number in 0..20 {
+        let id = format!("mover{number}");
+        let mut old_connection = connect_v5(cluster.address(number % 3), &id);
+        let mut new_connection = connect_v5(cluster.address((number + 1) % 3), &id);
+        match old_connection.receive().packet() {
+            Packet::Disconnect(disconnect) => {
+                assert_eq!(disconnect.reason, ReasonCode::SessionTakenOver);
+            }
+            other => panic!("expected a DISCONNECT, got {other:?}"),
+        }
+        assert!(old_connection.try_receive().is_none());
+        new_connection.subscribe_to("mine", QoS::AtMostOnce);
+    }
+}
+
+/// An MQTT 3.1.1 subscriber receives a message from an MQTT 5.0 publisher on another node.
+pub(crate) fn delivery_from_v5_to_v3(cluster: &TwoTierCluster) {
+    let mut v3_subscriber = Client::open(cluster.address(0), Version::V3_1_1);
+    v3_subscriber.connect(&Connect::new(Version::V3_1_1, "old"));
+    v3_subscriber.subscribe(&[("old/#", SubscriptionOptions::from_qos(QoS::ExactlyOnce))]);
+    let mut publisher = connect_v5(cluster.address(2), "new");
+    publisher.publish(&message("old/friend", QoS::ExactlyOnce, b"hi"));
+    let received = v3_subscriber.receive();
+    v3_subscriber.acknowledge(&received.as_publish());
+}

@@ -1,0 +1,317 @@
+//! Persistent session scenarios for a cluster of three cores and three replicants. Whatever fails,
+//! a session resumes on another node and receives every acknowledged message in order, and QoS 2
+//! messages exactly once.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use quorate_faults::LoopDisk;
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Connect;
+use quorate_mqtt::version::Version;
+
+use super::failover_clients::{
+    END_MARKER, ReceivedNumbers, SCENARIO_TIMEOUT, Subscriber, SubscriberReport, publish_sequence,
+};
+use super::fixture::{TwoTierCluster, connect_v5};
+use crate::client::{Client, message};
+use crate::support::load::quick_or_full;
+use crate::support::wait::wait_until;
+
+/// Messages per publisher in scenarios with many rounds or a shared subscription.
+const REDUCED_MESSAGE_COUNT: u32 = 2_000;
+
+fn publish_interval() -> Duration {
+    quick_or_full(Duration::from_millis(20), Duration::from_millis(2))
+}
+
+/// The number of messages that each of the two publishers sends.
+fn message_count() -> u32 {
+    quick_or_full(200, 8_000)
+}
+
+fn shared_message_count() -> u32 {
+    quick_or_full(200, REDUCED_MESSAGE_COUNT)
+}
+
+/// Waits for messages of both publishers, so that a fault strikes mid-stream.
+fn wait_for_traffic(numbers: &Mutex<ReceivedNumbers>) {
+    wait_until("messages of both publishers arrive", || {
+        let counts = numbers.lock().unwrap().each_ref().map(Vec::len);
+        let is_flowing = counts.iter().all(|count| *count >= quick_or_full(20, 500));
+        is_flowing.then_some(()).ok_or(format!("{counts:?}"))
+    });
+}
+
+/// Returns three failover orders of the replicants' addresses, each starting at a different one.
+fn failover_orders(cluster: &TwoTierCluster) -> [Vec<SocketAddr>; 3] {
+    [0, 1, 2].map(|first| {
+        (first..first + 3)
+            .map(|index| cluster.address(index % 3))
+            .collect()
+    })
+}
+
+/// Runs `fault` while a subscriber on the first replicant receives from a QoS 1 publisher on the
+/// second and a QoS 2 publisher on the third, then checks what it received. Each client fails over
+/// to the next replicant when its own fails.
+pub(crate) fn check_session(
+    cluster: &mut TwoTierCluster,
+    name: &str,
+    reconnect_interval: Option<Duration>,
+    fault: impl FnOnce(&mut TwoTierCluster),
+) {
+    check_session_with_count(message_count(), cluster, name, reconnect_interval, fault);
+}
+
+fn check_session_with_count(
+    count: u32,
+    cluster: &mut TwoTierCluster,
+    name: &str,
+    reconnect_interval: Option<Duration>,
+    fault: impl FnOnce(&mut TwoTierCluster),
+) {
+    let [subscriber_nodes, qos1_nodes, qos2_nodes] = failover_orders(cluster);
+    let report = std::thread::scope(|scope| {
+        let subscriber = Subscriber::new(name, &subscriber_nodes);
+        let numbers = subscriber.numbers();
+        let subscriber_thread = scope.spawn(move || subscriber.receive_all(reconnect_interval));
+        scope.spawn(|| {
+            publish_sequence(
+                name,
+                &qos1_nodes,
+                QoS::AtLeastOnce,
+                count,
+                publish_interval(),
+            );
+        });
+        scope.spawn(|| {
+            publish_sequence(
+                name,
+                &qos2_nodes,
+                QoS::ExactlyOnce,
+                count,
+                publish_interval(),
+            );
+        });
+        wait_for_traffic(&numbers);
+        fault(cluster);
+        subscriber_thread.join().unwrap()
+    });
+    let SubscriberReport {
+        numbers,
+        max_resume_delay,
+        connections,
+    } = report;
+    let [at_least_once, exactly_once] = std::mem::take(&mut *numbers.lock().unwrap());
+    let expected = || (0..count).chain([END_MARKER]);
+    assert!(
+        exactly_once.iter().copied().eq(expected()),
+        "{exactly_once:?}"
+    );
+    let mut first_deliveries = Vec::new();
+    for number in at_least_once {
+        // QoS 1 allows duplicates, so only the first delivery of each message counts.
+        if first_deliveries.last().is_none_or(|last| *last < number) {
+            first_deliveries.push(number);
+        }
+    }
+    assert!(
+        first_deliveries.iter().copied().eq(expected()),
+        "{first_deliveries:?}"
+    );
+    println!(
+        "{name}: {connections} connections, at most {max_resume_delay:?} from CONNACK to message"
+    );
+}
+
+/// Like `check_session`, for a shared subscription with a member on each replicant: every message
+/// must reach at least one member.
+pub(crate) fn check_shared_subscription(
+    cluster: &mut TwoTierCluster,
+    name: &str,
+    reconnect_interval: Option<Duration>,
+    fault: impl FnOnce(&mut TwoTierCluster),
+) {
+    let orders = failover_orders(cluster);
+    let numbers = Arc::<Mutex<ReceivedNumbers>>::default();
+    std::thread::scope(|scope| {
+        for nodes in &orders {
+            let member = Subscriber::shared_member(name, nodes, &numbers, group_received_all);
+            scope.spawn(move || member.receive_all(reconnect_interval));
+        }
+        let [_, qos1_nodes, qos2_nodes] = &orders;
+        scope.spawn(|| {
+            publish_sequence(
+                name,
+                qos1_nodes,
+                QoS::AtLeastOnce,
+                shared_message_count(),
+                publish_interval(),
+            );
+        });
+        scope.spawn(|| {
+            publish_sequence(
+                name,
+                qos2_nodes,
+                QoS::ExactlyOnce,
+                shared_message_count(),
+                publish_interval(),
+            );
+        });
+        wait_for_traffic(&numbers);
+        fault(cluster);
+    });
+    let received_counts = numbers.lock().unwrap().each_ref().map(Vec::len);
+    println!(
+        "{name}: received {received_counts:?}, sent {} per publisher",
+        shared_message_count() + 1
+    );
+}
+
+fn group_received_all(numbers: &ReceivedNumbers) -> bool {
+    numbers
+        .iter()
+        .all(|numbers| is_complete(numbers, shared_message_count()))
+}
+
+/// Returns whether `numbers` contains all `count` messages and the end marker.
+fn is_complete(numbers: &[u32], count: u32) -> bool {
+    let distinct_count = || numbers.iter().collect::<BTreeSet<_>>().len();
+    numbers.len() > count as usize && distinct_count() == count as usize + 1
+}
+
+/// One group member never acknowledges its messages. Another member on the same node receives the
+/// rest, and also gets the unacknowledged ones once the first disconnects.
+pub(crate) fn stalled_member_does_not_block_group(cluster: &TwoTierCluster) {
+    let (name, node) = ("stalled", [cluster.address(0)]);
+    let mut stalled_member = connect_persistent(node[0], "stalled-member");
+    stalled_member.subscribe_to(&format!("$share/group/{name}/+"), QoS::AtLeastOnce);
+    let numbers = Arc::<Mutex<ReceivedNumbers>>::default();
+    let has_all = |numbers: &ReceivedNumbers| is_complete(&numbers[0], REDUCED_MESSAGE_COUNT);
+    let member = Subscriber::shared_member(name, &node, &numbers, has_all);
+    std::thread::scope(|scope| {
+        scope.spawn(move || member.receive_all(None));
+        scope.spawn(|| {
+            publish_sequence(
+                name,
+                &node,
+                QoS::AtLeastOnce,
+                REDUCED_MESSAGE_COUNT,
+                Duration::ZERO,
+            );
+        });
+        let start = Instant::now();
+        while numbers.lock().unwrap()[0].len() < REDUCED_MESSAGE_COUNT as usize * 9 / 10 {
+            let received = numbers.lock().unwrap()[0].len();
+            assert!(
+                start.elapsed() < SCENARIO_TIMEOUT,
+                "timed out with {received} received"
+            );
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        drop(stalled_member);
+    });
+}
+
+pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster, name: &str, victim: usize) {
+    check_session(cluster, name, None, |cluster| {
+        cluster.replicants[victim].node.kill();
+    });
+    cluster.replicants[victim].node.start();
+    cluster.replicants[victim].wait_ready();
+}
+
+pub(crate) fn core_crash(cluster: &mut TwoTierCluster, name: &str, victims: &[usize]) {
+    check_session(cluster, name, None, |cluster| {
+        for victim in victims {
+            cluster.cores.nodes[*victim].kill();
+        }
+        for victim in victims {
+            cluster.cores.nodes[*victim].start();
+        }
+        cluster.cores.wait_healthy();
+    });
+}
+
+/// Kills and restarts every node. With `disk`, the nodes' file system also loses power, which
+/// discards all unsynced writes.
+pub(crate) fn full_cluster_crash(
+    cluster: &mut TwoTierCluster,
+    name: &str,
+    disk: Option<&mut LoopDisk>,
+) {
+    let count = if disk.is_some() {
+        quick_or_full(200, REDUCED_MESSAGE_COUNT)
+    } else {
+        message_count()
+    };
+    check_session_with_count(count, cluster, name, None, |cluster| {
+        if let Some(disk) = &disk {
+            disk.cut_power().unwrap();
+        }
+        let cores = cluster.cores.nodes.iter_mut();
+        let replicants = cluster
+            .replicants
+            .iter_mut()
+            .map(|replicant| &mut replicant.node);
+        let mut all_nodes: Vec<_> = cores.chain(replicants).collect();
+        all_nodes.iter_mut().for_each(|node| node.kill());
+        if let Some(disk) = disk {
+            disk.remount().unwrap();
+        }
+        all_nodes.iter_mut().for_each(|node| node.start());
+        cluster.cores.wait_healthy();
+    });
+    for replicant in &cluster.replicants {
+        replicant.wait_ready();
+    }
+}
+
+/// Pauses the subscriber's replicant until the leader has marked it down, by which time its clients
+/// have moved to other nodes.
+pub(crate) fn replicant_pause(cluster: &mut TwoTierCluster) {
+    check_session(cluster, "paused", None, |cluster| {
+        cluster.replicants[0].node.pause();
+        wait_until("the leader marks the paused node down", || {
+            let name = &cluster.replicants[0].node.name;
+            let history = cluster.cores.nodes[0].history();
+            let is_down = history
+                .iter()
+                .any(|entry| entry.event.starts_with(&format!("{name} went down")));
+            is_down.then_some(()).ok_or(format!("{history:?}"))
+        });
+        cluster.replicants[0].node.resume();
+    });
+    cluster.replicants[0].wait_ready();
+}
+
+fn connect_persistent(node: SocketAddr, id: &str) -> Client {
+    let mut client = Client::open(node, Version::V5);
+    let mut connect = Connect::new(Version::V5, id);
+    (connect.clean_start, connect.session_expiry_s) = (false, Some(60));
+    client.connect(&connect);
+    client
+}
+
+/// Short-lived publishers on different nodes publish one after another, like a shell loop. An
+/// offline session must receive their messages in that order.
+pub(crate) fn offline_session_keeps_order_across_publishers(cluster: &TwoTierCluster) {
+    let mut subscriber = connect_persistent(cluster.address(0), "away");
+    subscriber.subscribe_to("loop", QoS::AtLeastOnce);
+    subscriber.disconnect();
+    for number in 0..24_u8 {
+        let mut publisher = connect_v5(
+            cluster.address(usize::from(number) % 3),
+            &format!("p{number}"),
+        );
+        publisher.publish(&message("loop", QoS::AtLeastOnce, &[number]));
+        publisher.disconnect();
+    }
+    let mut resumed_subscriber = connect_persistent(cluster.address(1), "away");
+    for number in 0..24 {
+        resumed_subscriber.expect_and_ack("loop", &[number]);
+    }
+}

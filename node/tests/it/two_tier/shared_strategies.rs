@@ -1,0 +1,109 @@
+//! Tests of the hash and sticky shared subscription strategies, with publishers and group members
+//! on different nodes. Each strategy must consistently pick the same member, whichever node a
+//! message is published on.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Connect;
+use quorate_mqtt::version::Version;
+
+use crate::client::{Client, message};
+use crate::support::wait::wait_until;
+use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
+
+const NODES: usize = 3;
+/// Two members on each of two nodes. If the same hash picked both the node and the member, two of
+/// them would receive nothing.
+const MEMBERS: usize = 4;
+const PUBLISHERS: usize = 48;
+
+#[test]
+fn hash_clientid_pins_publishers_and_uses_all_members() {
+    check_strategy("hash_clientid", MEMBERS);
+}
+
+#[test]
+fn hash_topic_pins_topics_and_uses_all_members() {
+    check_strategy("hash_topic", MEMBERS);
+}
+
+#[test]
+fn sticky_uses_one_member() {
+    check_strategy("sticky", 1);
+}
+
+/// Checks that each publisher's messages go to a single member, and that `expected_members` members
+/// are used in total. Covers both clean and persistent sessions.
+fn check_strategy(strategy: &str, expected_members: usize) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = TwoTierCluster::start(dir.path(), 1, 0);
+    for node in 0..NODES {
+        let mut replicant = cluster.new_replicant(dir.path(), &format!("rep{node}"));
+        let setting = format!("mqtt.shared_subscription_strategy={strategy}");
+        replicant.node.settings.push(setting);
+        cluster.add(replicant);
+    }
+    for (prefix, session_expiry_s) in [("forwarded", None), ("logged", Some(600))] {
+        let mut members: [Client; MEMBERS] = std::array::from_fn(|member| {
+            let id = format!("{prefix}{member}");
+            let mut client = Client::open(cluster.address(member % 2), Version::V5);
+            client.connect(&Connect {
+                session_expiry_s,
+                ..Connect::new(Version::V5, &id)
+            });
+            client.subscribe_to(&format!("$share/g/{prefix}/#"), QoS::AtLeastOnce);
+            let read_timeout = Some(Duration::from_millis(20));
+            client
+                .socket
+                .as_ref()
+                .unwrap()
+                .set_read_timeout(read_timeout)
+                .unwrap();
+            client
+        });
+        // Persistent members are served from the message log; their assignments may change until
+        // both nodes have started to read it.
+        wait_until("each publisher maps to one member", || {
+            publish_from_every_node(&cluster, prefix);
+            let pairs = receive_all(&mut members);
+            let used_members: BTreeSet<usize> = pairs.iter().map(|(_, member)| *member).collect();
+            match (pairs.len(), used_members.len()) == (PUBLISHERS, expected_members) {
+                true => Ok(()),
+                false => Err(format!("{pairs:?}")),
+            }
+        });
+    }
+}
+
+/// Publishes once per node and publisher. Each publisher has its own client ID and topic.
+fn publish_from_every_node(cluster: &TwoTierCluster, prefix: &str) {
+    for node in 0..NODES {
+        for number in 0..PUBLISHERS {
+            let mut publisher = connect_v5(cluster.address(node), &format!("publisher{number}"));
+            let topic = format!("{prefix}/{number}");
+            publisher.publish(&message(&topic, QoS::AtLeastOnce, b"x"));
+            publisher.disconnect();
+        }
+    }
+}
+
+/// Returns the distinct pairs of topic and receiving member.
+fn receive_all(members: &mut [Client]) -> BTreeSet<(String, usize)> {
+    let mut pairs = Vec::new();
+    wait_until("all messages arrive", || {
+        for (index, member) in members.iter_mut().enumerate() {
+            while let Some(received) = member.receive_unless_timed_out() {
+                let publish = received.as_publish();
+                pairs.push((publish.topic.to_owned(), index));
+                member.acknowledge(&publish);
+            }
+        }
+        match pairs.len() >= NODES * PUBLISHERS {
+            true => Ok(()),
+            false => Err(format!("received {}", pairs.len())),
+        }
+    });
+    pairs.into_iter().collect()
+}

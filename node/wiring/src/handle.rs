@@ -1,0 +1,214 @@
+//! `ClusterHandle`: one interface to this node's cluster role, so that callers need not distinguish
+//! cores from replicants.
+
+use futures::future::join_all;
+use quorate_broker::{Committed, Unavailable};
+use quorate_core::CoreNode;
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, Role};
+use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Replies;
+use quorate_model::state::view::ClusterView;
+use quorate_model::timing::Timing;
+use quorate_replicant::Replicant;
+
+/// Enough peers to tell an isolated node from a cluster-wide outage.
+const MAX_PROBED_PEERS: usize = 9;
+
+pub enum ClusterHandle {
+    Core(CoreNode),
+    Replicant(Replicant),
+}
+
+impl ClusterHandle {
+    pub(crate) fn timing(&self) -> &Timing {
+        match self {
+            Self::Core(node) => node.timing(),
+            Self::Replicant(node) => node.timing(),
+        }
+    }
+
+    /// Commits the commands in order and waits until this node has applied them, retrying without a
+    /// time limit. Fails if the node's incarnation has ended or has not started.
+    pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, Unavailable> {
+        match self {
+            Self::Core(node) => {
+                let core = node.core();
+                let core = core.ok_or_else(|| unavailable("this node is not in a cluster"))?;
+                let committed = core.propose_many(commands).await.map_err(unavailable)?;
+                Ok(Committed {
+                    revision: committed.revision,
+                    replies: committed.replies,
+                })
+            }
+            Self::Replicant(node) => {
+                let committed = node.propose(commands).await.map_err(unavailable)?;
+                Ok(Committed {
+                    revision: committed.revision,
+                    replies: committed.replies,
+                })
+            }
+        }
+    }
+
+    /// Commits the commands to a message log shard exactly once, retrying without a time limit.
+    pub async fn write_log(
+        &self,
+        shard: u8,
+        commands: Vec<Command>,
+    ) -> Result<Replies, Unavailable> {
+        match self {
+            Self::Core(node) => node.write_log(shard, commands).await.map_err(unavailable),
+            Self::Replicant(node) => node.write_log(shard, commands).await.map_err(unavailable),
+        }
+    }
+
+    /// Long-polls a message log shard for messages that may match this node's persistent sessions.
+    pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, Unavailable> {
+        match self {
+            Self::Core(node) => node.read_log(read).await.map_err(unavailable),
+            Self::Replicant(node) => node.read_log(read).await.map_err(unavailable),
+        }
+    }
+
+    /// Fetches messages for this node's members of a shared subscription. Returns `None` if the
+    /// message log does not serve that subscription.
+    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Option<Assignment>, Unavailable> {
+        let assignment = match self {
+            Self::Core(node) => node.fetch_group(fetch).await,
+            Self::Replicant(node) => node.fetch_group(fetch).await,
+        };
+        match assignment {
+            Ok(assignment) => Ok(Some(assignment)),
+            Err(FeedRefusal::NotAllowed { .. }) => Ok(None),
+            Err(refusal) => Err(unavailable(refusal)),
+        }
+    }
+
+    /// Calls `read` with the cluster view, unless the node has none yet.
+    pub fn view(&self, read: impl FnOnce(&ClusterView)) {
+        match self {
+            Self::Core(node) => {
+                if let Some(core) = node.core() {
+                    core.read_stale(|state| read(state.view()));
+                }
+            }
+            Self::Replicant(node) => node.view(read),
+        }
+    }
+
+    /// Sends one control request to a member, which may be this node.
+    pub async fn call(
+        &self,
+        node: NodeId,
+        request: ControlRequest,
+    ) -> Result<ControlResponse, String> {
+        match self {
+            Self::Core(core) => core.call_member(node, request).await,
+            Self::Replicant(replicant) => replicant.call(node, request).await,
+        }
+    }
+
+    /// The cores to send cluster-level requests to, in order of preference. A core returns only
+    /// itself; a replicant lists its upstream first.
+    pub fn cores(&self) -> Vec<NodeId> {
+        let node = match self {
+            Self::Core(node) => {
+                let identity = node.identity();
+                let membership = identity.membership();
+                return membership
+                    .map(|membership| membership.node)
+                    .into_iter()
+                    .collect();
+            }
+            Self::Replicant(node) => node,
+        };
+        let upstream = node.upstream().map(|(core, _)| core);
+        let mut cores: Vec<NodeId> = upstream.into_iter().collect();
+        node.view(|view| {
+            let members = view.members().filter(|member| member.is_staying_core());
+            cores.extend(
+                members
+                    .map(|core| core.id)
+                    .filter(|core| Some(*core) != upstream),
+            );
+        });
+        cores
+    }
+
+    /// Whether this fenced node's clients would be better served elsewhere: another node is ready,
+    /// or no majority of the probed nodes responds. Cores that serve no clients are not probed,
+    /// because losing them affects all nodes equally.
+    pub async fn is_isolated(&self) -> bool {
+        let mut others = Vec::new();
+        self.view(|view| {
+            let serving = view
+                .members()
+                .filter(|member| member.is_up() && member.roles.is_replicant());
+            let serving: Vec<NodeId> = serving.map(|member| member.id).collect();
+            // Probe the next nodes in ID order, wrapping around, to spread the load evenly.
+            let local_index = serving.partition_point(|id| Some(*id) < view.local_node());
+            let ring = serving.iter().cycle().skip(local_index).take(serving.len());
+            let ring = ring.filter(|id| Some(**id) != view.local_node());
+            others = ring.take(MAX_PROBED_PEERS).copied().collect();
+        });
+        let calls = others
+            .iter()
+            .map(|node| self.call(*node, ControlRequest::Report));
+        let mut reached = 0;
+        for response in join_all(calls).await {
+            if let Ok(ControlResponse::Report(report)) = response {
+                // Only replicants report readiness. A core's Raft role proves nothing, as it may be
+                // a leader without a quorum.
+                if report.role == Role::Ready {
+                    return true;
+                }
+                reached += 1;
+            }
+        }
+        (reached + 1) * 2 <= others.len() + 1
+    }
+
+    /// Waits until every node that serves clients has applied `revision` and acted on it.
+    pub async fn wait_until_visible(&self, revision: Revision) {
+        match self {
+            Self::Core(node) => node.wait_applied_by_all(revision).await,
+            Self::Replicant(node) => node.wait_until_visible(revision).await,
+        }
+    }
+
+    /// Waits for a fatal error and returns its description. Never returns otherwise.
+    pub async fn failed(&self) -> String {
+        match self {
+            Self::Core(node) => node.failed().await,
+            Self::Replicant(node) => node.failed().await,
+        }
+    }
+
+    pub async fn shutdown(&self) {
+        match self {
+            Self::Core(node) => node.shutdown().await,
+            Self::Replicant(node) => {
+                node.deregister().await;
+                node.shutdown().await;
+            }
+        }
+    }
+}
+
+impl Clone for ClusterHandle {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Core(node) => Self::Core(node.clone()),
+            Self::Replicant(node) => Self::Replicant(node.clone()),
+        }
+    }
+}
+
+pub(crate) fn unavailable(reason: impl ToString) -> Unavailable {
+    Unavailable {
+        reason: reason.to_string(),
+    }
+}

@@ -1,0 +1,261 @@
+//! Passes cluster events to this node's broker: member changes, bans and notices such as takeovers.
+//! Also fences the broker, so that it acknowledges nothing while the node has no valid lease.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use quorate_broker::{Peers, ServingLease};
+use quorate_core::ApplyObserver;
+use quorate_core::CoreNode;
+use quorate_model::cluster::ban::BanSubject;
+use quorate_model::ids::{ClusterId, Revision};
+use quorate_model::state::ClusterState;
+use quorate_model::state::change::Change;
+use quorate_model::state::notice::Notice;
+use quorate_model::state::reply::Applied;
+use quorate_model::state::view::ClusterView;
+use quorate_replicant::{Readiness, Replicant, ViewObserver};
+use tokio::time::Instant;
+
+use crate::handle::ClusterHandle;
+
+/// How often the lease deadline is passed to the broker.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a core waits, after a snapshot, for its broker to register its clients and routes
+/// again.
+const RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a fenced node checks whether other nodes are doing better.
+const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Forwards cluster changes to the broker, on both cores and replicants.
+pub struct BrokerObserver {
+    peers: Peers,
+    last_observed: Mutex<LastObserved>,
+    /// Broker work, triggered by entries applied on a core, that has not been awaited yet.
+    pending: Mutex<Vec<BoxFuture<'static, ()>>>,
+}
+
+/// The cluster and revision of the newest state that a core has passed to its broker.
+#[derive(Default)]
+struct LastObserved(Option<(ClusterId, Revision)>);
+
+impl LastObserved {
+    /// Records `revision` and returns whether the broker should see it. A core that restarts within
+    /// the same process replays its log, and the broker must not see the outdated members in it.
+    fn observe(&mut self, cluster: ClusterId, revision: Revision) -> bool {
+        let last_observed = self
+            .0
+            .filter(|(observed_cluster, _)| *observed_cluster == cluster);
+        let is_new =
+            last_observed.is_none_or(|(_, observed_revision)| revision >= observed_revision);
+        if is_new {
+            self.0 = Some((cluster, revision));
+        }
+        is_new
+    }
+}
+
+impl BrokerObserver {
+    pub fn new(peers: Peers) -> Self {
+        Self {
+            peers,
+            last_observed: Mutex::default(),
+            pending: Mutex::default(),
+        }
+    }
+
+    /// Whether the broker should see this state. Always `false` before a cluster is formed.
+    fn observe(&self, state: &ClusterState) -> bool {
+        state
+            .view()
+            .cluster()
+            .is_some_and(|cluster| lock(&self.last_observed).observe(cluster.id, state.revision()))
+    }
+}
+
+impl ApplyObserver for BrokerObserver {
+    fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
+        let Some(applied) = applied.filter(|_| self.observe(state)) else {
+            return;
+        };
+        if applied.changes.iter().any(Change::affects_members) {
+            self.peers.members_changed(state.view());
+        }
+        let banned = applied.changes.iter().filter_map(|change| match change {
+            Change::BanSet { subject, .. } => Some(subject.clone()),
+            _ => None,
+        });
+        self.banned(banned.collect());
+        let local_node = state.view().local_node();
+        let notices = applied
+            .notices
+            .iter()
+            .filter(|(recipient, _)| Some(*recipient) == local_node);
+        let notices: Vec<Notice> = notices.map(|(_, notice)| notice.clone()).collect();
+        if !notices.is_empty() {
+            // The broker is notified now; the future only tracks completion and is awaited later.
+            lock(&self.pending).push(self.peers.apply_notices(notices));
+        }
+    }
+
+    fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
+        let pending = std::mem::take(&mut *lock(&self.pending));
+        join_all(pending).map(drop).boxed()
+    }
+
+    fn restored(&self, state: &ClusterState) {
+        if !self.observe(state) {
+            return;
+        }
+        self.peers.members_changed(state.view());
+        self.banned(state.view().banned().cloned().collect());
+        // A snapshot lacks the notices for this node in the entries it replaces, so resync.
+        let resync = self.peers.resync();
+        let local_member = state
+            .view()
+            .local_node()
+            .and_then(|local_member| state.view().member(local_member));
+        if local_member.is_some_and(|local_member| local_member.roles.is_replicant()) {
+            let resync = async move {
+                // The resync cannot finish without a leader, but then nothing waits for this node's
+                // progress either.
+                let _ = tokio::time::timeout(RESYNC_TIMEOUT, resync).await;
+            };
+            lock(&self.pending).push(resync.boxed());
+        }
+    }
+}
+
+impl ViewObserver for BrokerObserver {
+    fn members_changed(&self, view: &ClusterView) {
+        self.peers.members_changed(view);
+    }
+
+    fn banned(&self, subjects: Vec<BanSubject>) {
+        if !subjects.is_empty() {
+            self.peers.disconnect_banned(subjects);
+        }
+    }
+
+    fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()> {
+        self.peers.apply_notices(notices)
+    }
+
+    fn resync(&self) -> BoxFuture<'static, ()> {
+        self.peers.resync()
+    }
+}
+
+/// Ignores poisoning: no code panics while holding these locks.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Keeps the broker fenced whenever the node lacks a valid lease or is out of sync, since other
+/// nodes may have taken over its clients. Runs until the node stops.
+///
+/// With `serve_when_isolated`, a node that has served once is never fenced again.
+pub async fn run_fencing(cluster: ClusterHandle, peers: Peers, serve_when_isolated: bool) {
+    let fence = Fence {
+        peers,
+        serve_when_isolated,
+        has_served: false,
+    };
+    match cluster {
+        ClusterHandle::Core(node) => fence.run_core(&node).await,
+        ClusterHandle::Replicant(node) => fence.run_replicant(&node).await,
+    }
+}
+
+/// Disconnects all clients once this node has been fenced and isolated for `grace`, so that they
+/// reconnect elsewhere. Clients stay if the other nodes are fenced too, which points to a failure
+/// of the cores.
+pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, grace: Duration) {
+    let mut isolated_since = None;
+    loop {
+        tokio::time::sleep(ISOLATION_CHECK_INTERVAL).await;
+        let now = Instant::now();
+        // The grace period also covers recovery from a cluster-wide outage, when some nodes are
+        // ready slightly earlier.
+        if !peers.is_fenced() || !cluster.is_isolated().await {
+            isolated_since = None;
+            continue;
+        }
+        let since = *isolated_since.get_or_insert(now);
+        if since.elapsed() >= grace && peers.is_fenced() {
+            peers.redirect_clients();
+        }
+    }
+}
+
+struct Fence {
+    peers: Peers,
+    serve_when_isolated: bool,
+    has_served: bool,
+}
+
+impl Fence {
+    fn set_lease(&mut self, leased_until: Option<Instant>) {
+        self.has_served |= leased_until.is_some();
+        self.peers.set_lease(match leased_until {
+            _ if self.serve_when_isolated && self.has_served => ServingLease::Unlimited,
+            Some(deadline) => ServingLease::Until(deadline),
+            None => ServingLease::Expired,
+        });
+    }
+
+    async fn run_replicant(mut self, replicant: &Replicant) {
+        let mut readiness = replicant.watch_readiness();
+        loop {
+            let is_ready = *readiness.borrow_and_update() == Readiness::Ready;
+            self.set_lease(replicant.lease_deadline().filter(|_| is_ready));
+            // Lease renewals are not signalled, so poll.
+            let changed = tokio::time::timeout(LEASE_CHECK_INTERVAL, readiness.changed()).await;
+            if matches!(changed, Ok(Err(_))) {
+                return;
+            }
+        }
+    }
+
+    /// Also resyncs the broker, keeping it fenced meanwhile, whenever the core's sync generation
+    /// changes.
+    async fn run_core(mut self, node: &CoreNode) {
+        let mut synced_generation = None;
+        loop {
+            let generation = node.sync_generation();
+            let lease = node.lease_deadline().filter(|_| node.is_up());
+            let lease = lease.filter(|deadline| Instant::now() < *deadline);
+            if lease.is_some() && synced_generation != generation {
+                self.set_lease(None);
+                self.peers.resync().await;
+                synced_generation = generation;
+                continue;
+            }
+            self.set_lease(lease);
+            tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replayed_revisions_are_ignored() {
+        let mut last_observed = LastObserved::default();
+        let mut observe = |cluster, revision| {
+            let (cluster, revision) = (ClusterId::new(cluster), Revision::new(revision));
+            last_observed.observe(cluster, revision)
+        };
+        assert!(observe(1, 5) && observe(1, 9));
+        assert!(!observe(1, 2) && !observe(1, 8));
+        // A snapshot may have the same revision as the last entry.
+        assert!(observe(1, 9) && observe(1, 10));
+        assert!(observe(2, 3) && !observe(2, 2));
+    }
+}

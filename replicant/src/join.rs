@@ -1,0 +1,202 @@
+//! Joins a replicant to the cluster: requests admission from each known core in turn until one
+//! grants it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::candidate::Candidate;
+use quorate_model::cluster::member::Roles;
+use quorate_model::ids::NodeId;
+use quorate_transport::admission::{
+    AdmissionClient, AdmissionError, AdmissionRefusal, Applicant, ProbeError, ProbeRefusal, Prober,
+    join_targets,
+};
+use quorate_transport::{Backoff, JoinConnectionError, NodeKey};
+use tokio::time::Instant;
+
+use crate::identity::{Membership, ReplicantIdentity};
+use crate::inner::{Inner, lock};
+
+const MAX_LOGGED_ERRORS: usize = 100;
+/// Joining a healthy cluster takes less time than this, so a warning is logged.
+const SLOW_JOIN_THRESHOLD: Duration = Duration::from_secs(15);
+
+/// Why an attempt to join the cluster failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JoinError {
+    #[error(transparent)]
+    Admission(#[from] AdmissionError),
+    #[error("{core} belongs to cluster {found}, but this node's cluster.name is {configured}")]
+    ClusterMismatch {
+        core: String,
+        found: ClusterName,
+        configured: ClusterName,
+    },
+    #[error("no core has been discovered yet")]
+    NoCore,
+}
+
+impl JoinError {
+    /// Whether the error can resolve without operator action, as when nodes start at the same time.
+    fn is_transient(&self) -> bool {
+        match self {
+            Self::Admission(error) => error.is_transient(),
+            Self::NoCore => true,
+            Self::ClusterMismatch { .. } => false,
+        }
+    }
+}
+
+/// Retries until a core admits this node.
+pub(crate) async fn join(inner: &Inner) -> Membership {
+    let (started_at, mut has_warned) = (Instant::now(), false);
+    let mut attempt_number = 0;
+    let mut logged_errors = BTreeSet::new();
+    let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+    loop {
+        let error = match try_join(inner, attempt_number).await {
+            Ok(membership) => return membership,
+            Err(error) => error,
+        };
+        // Log each distinct error once, not on every attempt.
+        if logged_errors.len() < MAX_LOGGED_ERRORS && logged_errors.insert(error.to_string()) {
+            match error.is_transient() {
+                true => tracing::info!(%error, "waiting to join the cluster"),
+                false => tracing::warn!(%error, "failed to join the cluster; retrying"),
+            }
+        }
+        if !has_warned && started_at.elapsed() >= SLOW_JOIN_THRESHOLD {
+            has_warned = true;
+            let elapsed_s = SLOW_JOIN_THRESHOLD.as_secs();
+            tracing::warn!(elapsed_s, %error, "still not admitted by any core; retrying");
+        }
+        *lock(&inner.last_join_error) = Some(error);
+        attempt_number += 1;
+        backoff.wait().await;
+    }
+}
+
+/// Requests admission from one core, selected round-robin by `attempt_number`.
+pub(crate) async fn try_join(
+    inner: &Inner,
+    attempt_number: usize,
+) -> Result<Membership, JoinError> {
+    let settings = &inner.settings;
+    let identity = inner.identity();
+    let stored = identity.membership.as_ref();
+    let cores = stored.map_or(&[][..], |membership| &membership.cores);
+    let discovered = settings
+        .discovered_cores
+        .borrow()
+        .clone()
+        .unwrap_or_default();
+    let mut targets = join_targets(&discovered, cores, &settings.transport.dial_overrides);
+    if targets.is_empty() {
+        return Err(JoinError::NoCore);
+    }
+    let target = targets.swap_remove(attempt_number % targets.len());
+    let core = target.name.clone();
+    let socket = inner.platform.bind_for_join();
+    let socket = socket.map_err(|error| AdmissionError::Connection {
+        core: core.clone(),
+        error: JoinConnectionError::Endpoint(error.to_string()),
+    })?;
+    let candidate = candidate(inner, &identity)?;
+    let applicant = Applicant {
+        environment: &settings.environment,
+        transport: &settings.transport,
+        cookie: settings.cookie.as_ref(),
+        external_credentials: settings.pki.as_ref(),
+        token: settings.token.as_ref(),
+        candidate: &candidate,
+        key: &identity.key,
+        own_id: Some(identity.node),
+        expected_cluster: stored.map(|membership| membership.cluster),
+        now: inner.platform.now(),
+    };
+    let addresses = target.addresses.clone();
+    let client = AdmissionClient::connect(applicant, target, socket).await?;
+    let cluster_name = match client.list_cores().await {
+        Ok(listing) => listing.cluster_name,
+        Err(error) => return Err(diagnose(inner, error, &addresses).await),
+    };
+    // Check the name before admission, so that the wrong cluster does not gain a member.
+    if cluster_name != settings.cluster_name {
+        return Err(JoinError::ClusterMismatch {
+            core,
+            found: cluster_name,
+            configured: settings.cluster_name.clone(),
+        });
+    }
+    let admission = client.request_admission().await?;
+    Ok(Membership {
+        cluster: admission.cluster,
+        cluster_name: admission.cluster_name,
+        credentials: admission.credentials,
+        cores: admission.peers,
+    })
+}
+
+/// A wrong-cookie refusal can also mean that the core belongs to a cluster with another name.
+/// Probes the core to report that more helpful error.
+async fn diagnose(inner: &Inner, error: AdmissionError, addresses: &[String]) -> JoinError {
+    let settings = &inner.settings;
+    let is_wrong_cookie = matches!(
+        &error,
+        AdmissionError::Refused {
+            refusal: AdmissionRefusal::WrongCookie,
+            ..
+        }
+    );
+    let (true, Some(cookie), Some(address)) =
+        (is_wrong_cookie, &settings.cookie, addresses.first())
+    else {
+        return error.into();
+    };
+    let prober = Prober {
+        environment: &settings.environment,
+        transport: &settings.transport,
+        cookie,
+        external_credentials: settings.pki.as_ref(),
+        cluster_name: &settings.cluster_name,
+        expected_cores: None,
+        now: inner.platform.now(),
+    };
+    let Ok(socket) = inner.platform.bind_for_join() else {
+        return error.into();
+    };
+    match prober.probe(address, socket, None).await {
+        Err(ProbeError::Refused(ProbeRefusal::ClusterMismatch { name })) => {
+            JoinError::ClusterMismatch {
+                core: address.clone(),
+                found: name,
+                configured: settings.cluster_name.clone(),
+            }
+        }
+        _ => error.into(),
+    }
+}
+
+fn candidate(inner: &Inner, identity: &ReplicantIdentity) -> Result<Candidate, AdmissionError> {
+    let settings = &inner.settings;
+    let key = NodeKey::restore(identity.key.as_bytes())?;
+    Ok(Candidate {
+        id: identity.node,
+        name: identity.name.clone(),
+        roles: Roles::Replicant,
+        key: *key.public().bytes(),
+        addresses: settings.advertise.clone(),
+        version: settings.version.clone(),
+    })
+}
+
+/// Generates a new node ID and private key.
+pub(crate) fn generate_id_and_key(random: u128) -> Result<(NodeId, SecretKey), AdmissionError> {
+    let key = NodeKey::generate()?;
+    Ok((
+        NodeId::from_random(random as u64),
+        SecretKey::new(key.bytes().to_vec()),
+    ))
+}

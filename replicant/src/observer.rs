@@ -1,0 +1,24 @@
+//! The callbacks through which a replicant tells its broker about changes in the cluster.
+
+use futures::future::BoxFuture;
+use quorate_model::cluster::ban::BanSubject;
+use quorate_model::state::notice::Notice;
+use quorate_model::state::view::ClusterView;
+
+/// Reacts to the changes that a replicant receives from its core.
+pub trait ViewObserver: Send + Sync + 'static {
+    /// Called when the member table has changed. The view is locked during the call, so it must be
+    /// quick.
+    fn members_changed(&self, view: &ClusterView);
+
+    /// Disconnects the clients that match the given bans.
+    fn banned(&self, subjects: Vec<BanSubject>);
+
+    /// Handles notices addressed to this node, such as takeovers. The future completes once they
+    /// have taken full effect.
+    fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()>;
+
+    /// Registers this node's clients and routes again, after a new incarnation or after a snapshot
+    /// that may have skipped notices. The future completes once the cluster has them.
+    fn resync(&self) -> BoxFuture<'static, ()>;
+}

@@ -1,0 +1,140 @@
+//! Registers each incarnation of a replicant with the cluster, then has the broker register its
+//! clients and routes (a *resync*). Starts a new incarnation when the leader has marked the node
+//! down.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use quorate_model::ids::Incarnation;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply, RequestRejection};
+use quorate_transport::{Backoff, Transport};
+
+use crate::inner::{Inner, lock};
+use crate::proposer::ProposeError;
+
+/// Returns only after a fatal error or on shutdown.
+pub(crate) async fn run(inner: &Inner, transport: &Transport) {
+    let mut applied = inner.applied.subscribe();
+    // Get a view first: once this node is up, every SUBACK in the cluster waits for it, and a
+    // snapshot can take long.
+    while inner.needs_snapshot() {
+        if applied.changed().await.is_err() {
+            return;
+        }
+    }
+    loop {
+        if !register(inner, transport).await {
+            return;
+        }
+        inner.is_registered.send_replace(true);
+        while !is_marked_down(inner) {
+            let snapshots = inner.snapshots();
+            tokio::select! {
+                () = inner.settings.observer.resync() => {}
+                // The cluster rejects requests from an incarnation that is down, so the resync
+                // cannot finish.
+                () = wait_until_marked_down(inner) => break,
+            }
+            // A snapshot installed in the meantime needs another resync.
+            if snapshots == inner.snapshots() {
+                inner.is_synced.send_replace(true);
+                inner.update_readiness();
+            }
+            while !is_marked_down(inner) && snapshots == inner.snapshots() {
+                if applied.changed().await.is_err() {
+                    return;
+                }
+            }
+        }
+        if inner.is_deregistering.load(Relaxed) {
+            return std::future::pending().await;
+        }
+        tracing::warn!(
+            old = %inner.origin().incarnation,
+            "lease expired; rejoining with a new incarnation"
+        );
+        inner.is_synced.send_replace(false);
+        inner.is_registered.send_replace(false);
+        lock(&inner.lease).revoke();
+        inner.update_readiness();
+        let expired = inner.origin().incarnation;
+        if !start_next_incarnation(inner, transport, expired) {
+            return;
+        }
+    }
+}
+
+/// Proposes `MemberUp` until it is accepted, moving to a higher incarnation if necessary. Returns
+/// `false` on a fatal error.
+async fn register(inner: &Inner, transport: &Transport) -> bool {
+    let mut backoff = Backoff::default();
+    loop {
+        let up = Command::MemberUp {
+            incarnation: inner.origin().incarnation,
+            addresses: inner.settings.advertise.clone(),
+            version: inner.settings.version.clone(),
+        };
+        let cluster_incarnation = match inner.propose(vec![up]).await {
+            Ok(committed) => match committed.replies.first() {
+                Some(Reply::Rejected(Rejection::IncarnationMismatch { current, .. })) => {
+                    Some(*current)
+                }
+                Some(Reply::Rejected(rejection)) => {
+                    tracing::error!(%rejection, "registration rejected by the cluster; retrying");
+                    None
+                }
+                _ => return true,
+            },
+            Err(ProposeError::Rejected(
+                RequestRejection::Down {
+                    incarnation: cluster_incarnation,
+                    ..
+                }
+                | RequestRejection::OldIncarnation {
+                    current: cluster_incarnation,
+                    ..
+                },
+            )) => Some(cluster_incarnation),
+            Err(error) => {
+                tracing::debug!(%error, "failed to register this incarnation; retrying");
+                None
+            }
+        };
+        if let Some(cluster_incarnation) = cluster_incarnation
+            && !start_next_incarnation(inner, transport, cluster_incarnation)
+        {
+            return false;
+        }
+        backoff.wait().await;
+    }
+}
+
+/// Moves to an incarnation above both the local one and `cluster_incarnation`. Returns `false` if
+/// it could not be saved.
+fn start_next_incarnation(
+    inner: &Inner,
+    transport: &Transport,
+    cluster_incarnation: Incarnation,
+) -> bool {
+    let is_saved = inner.update_identity(|identity| {
+        identity.incarnation = identity.incarnation.max(cluster_incarnation).next();
+    });
+    if is_saved {
+        transport.set_incarnation(inner.origin().incarnation);
+    }
+    is_saved
+}
+
+async fn wait_until_marked_down(inner: &Inner) {
+    let mut applied = inner.applied.subscribe();
+    // The sender lives as long as the node.
+    while !is_marked_down(inner) && applied.changed().await.is_ok() {}
+}
+
+fn is_marked_down(inner: &Inner) -> bool {
+    let origin = inner.origin();
+    let replica = inner.replica();
+    let view = replica.as_ref().map(|replica| replica.view());
+    let member = view.and_then(|view| view.member(origin.node));
+    member.is_some_and(|member| !member.is_up() && member.incarnation == origin.incarnation)
+}

@@ -1,0 +1,204 @@
+//! A replicant's copy of the cluster view. Applies feed updates from a core and checks the result
+//! against the core's digest. No I/O.
+
+use quorate_model::cluster::ban::BanSubject;
+use quorate_model::ids::{Digest, NodeId, Revision};
+use quorate_model::protocol::feed::{self, FeedUpdate};
+use quorate_model::protocol::frame::FrameError;
+use quorate_model::state::RestoredView;
+use quorate_model::state::change::Change;
+use quorate_model::state::view::ClusterView;
+
+#[derive(Debug)]
+pub(crate) struct ViewReplica {
+    view: ClusterView,
+    revision: Revision,
+    /// Hash chained over all entries up to `revision`. Lets a core detect a different history.
+    chain: Digest,
+}
+
+/// An update is inconsistent with this replica. Either side may be at fault, so the replicant
+/// restores from a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Divergence {
+    #[error("cannot decode the changes: {0}")]
+    Undecodable(#[from] FrameError),
+    #[error("view digest at revision {revision} is {actual}, but the core's is {expected}")]
+    DigestMismatch {
+        revision: Revision,
+        actual: Digest,
+        expected: Digest,
+    },
+    #[error("the update goes back from revision {from} to {to}")]
+    RevisionRegressed { from: Revision, to: Revision },
+}
+
+/// The changes in an update that the rest of the node must act on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct UpdateEffects {
+    pub(crate) members_changed: bool,
+    pub(crate) removed: Vec<NodeId>,
+    pub(crate) banned: Vec<BanSubject>,
+}
+
+/// Reassembles an entry that arrives in pages, so that the view only sees whole entries.
+#[derive(Debug, Default)]
+pub(crate) struct PartialEntry(Vec<u8>);
+
+impl PartialEntry {
+    pub(crate) fn offset(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// Buffers the page in `update`, or completes its first entry with the buffered pages.
+    pub(crate) fn reassemble(&mut self, update: &mut FeedUpdate) {
+        if !self.0.is_empty()
+            && let Some(last_page) = update.changes.first_mut()
+        {
+            self.0.append(last_page);
+            *last_page = std::mem::take(&mut self.0);
+        }
+        self.0.append(&mut update.partial);
+    }
+}
+
+impl ViewReplica {
+    pub(crate) fn restored(restored: RestoredView, local_node: NodeId) -> Self {
+        let mut view = restored.view;
+        view.set_local_node(local_node);
+        Self {
+            view,
+            revision: restored.revision,
+            chain: restored.chain_hash,
+        }
+    }
+
+    pub(crate) const fn view(&self) -> &ClusterView {
+        &self.view
+    }
+
+    pub(crate) const fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    pub(crate) const fn chain(&self) -> Digest {
+        self.chain
+    }
+
+    /// Applies an update. After an error the view may be partly updated and must be replaced.
+    pub(crate) fn apply(&mut self, update: &FeedUpdate) -> Result<UpdateEffects, Divergence> {
+        if update.revision < self.revision {
+            return Err(Divergence::RevisionRegressed {
+                from: self.revision,
+                to: update.revision,
+            });
+        }
+        let mut effects = UpdateEffects::default();
+        for encoded in &update.changes {
+            for change in feed::decode_changes(encoded)? {
+                effects.members_changed |= change.affects_members();
+                match &change {
+                    Change::MemberRemoved { node } => effects.removed.push(*node),
+                    Change::BanSet { subject, .. } => effects.banned.push(subject.clone()),
+                    _ => {}
+                }
+                self.view.apply_change(&change);
+            }
+        }
+        let actual = self.view.digest();
+        if let Some(expected) = update.digest
+            && expected != actual
+        {
+            return Err(Divergence::DigestMismatch {
+                revision: update.revision,
+                actual,
+                expected,
+            });
+        }
+        (self.revision, self.chain) = (update.revision, update.chain_hash);
+        self.view.advance(update.revision);
+        Ok(effects)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::cluster::ClusterName;
+    use quorate_model::ids::{ClusterId, Timestamp};
+
+    use super::*;
+
+    fn replica() -> ViewReplica {
+        let view = ClusterView::new(1);
+        let restored = RestoredView {
+            digest: view.digest(),
+            view,
+            revision: Revision::new(5),
+            chain_hash: Digest::new(5),
+        };
+        ViewReplica::restored(restored, NodeId::new(1))
+    }
+
+    fn update(revision: u64, changes: Vec<Vec<u8>>, digest: Option<Digest>) -> FeedUpdate {
+        FeedUpdate {
+            revision: Revision::new(revision),
+            chain_hash: Digest::new(u128::from(revision)),
+            digest,
+            changes,
+            partial: Vec::new(),
+            notices: Vec::new(),
+            core_revision: Revision::new(revision),
+            watermark: Revision::new(0),
+            leased_poll_seq: None,
+        }
+    }
+
+    #[test]
+    fn divergence_is_detected() {
+        let formed = Change::Formed(quorate_model::cluster::Cluster {
+            id: ClusterId::new(1),
+            name: ClusterName::new("c").unwrap(),
+            formed_at: Timestamp::new(1),
+        });
+        let mut view = ClusterView::new(2);
+        view.apply_change(&formed);
+        let (changes, digest) = (feed::encode_changes(&vec![formed]), view.digest());
+        let valid = update(6, vec![changes.clone()], Some(digest));
+        assert!(replica().apply(&valid).is_ok());
+        // An entry is missing, so the digests differ.
+        let incomplete = update(6, Vec::new(), Some(digest));
+        let result = replica().apply(&incomplete);
+        assert!(matches!(result, Err(Divergence::DigestMismatch { .. })));
+        let regressed = replica().apply(&update(4, Vec::new(), None));
+        assert!(matches!(
+            regressed,
+            Err(Divergence::RevisionRegressed { .. })
+        ));
+        let mut damaged = changes;
+        *damaged.last_mut().unwrap() ^= 1;
+        let result = replica().apply(&update(6, vec![damaged], Some(digest)));
+        assert!(matches!(result, Err(Divergence::Undecodable(_))));
+    }
+
+    #[test]
+    fn paged_entry_is_applied_when_complete() {
+        let encoded = feed::encode_changes(&vec![Change::SettingSet {
+            key: String::from("key"),
+            value: String::from("value"),
+        }]);
+        let (mut replica, mut partial) = (replica(), PartialEntry::default());
+        // An empty response in between must not discard the buffer.
+        for page in [0..10, 10..10, 10..20] {
+            let mut response = update(5, Vec::new(), Some(replica.view().digest()));
+            response.partial = encoded[page].to_vec();
+            partial.reassemble(&mut response);
+            replica.apply(&response).unwrap();
+        }
+        assert_eq!(partial.offset(), 20);
+        let mut response = update(6, vec![encoded[20..].to_vec()], None);
+        partial.reassemble(&mut response);
+        replica.apply(&response).unwrap();
+        assert_eq!(replica.view().setting("key"), Some("value"));
+        assert_eq!(partial.offset(), 0);
+    }
+}

@@ -1,0 +1,491 @@
+//! Turns the chronological event list of a test run into an [`IndexedHistory`], which groups the
+//! events by connection, session, message and fault for the property checkers.
+//!
+//! The record types are defined in `records`.
+
+mod records;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+pub use self::records::{
+    CloseReason, Connection, Fault, RequestedFilter, RetainedRead, SentMessage, Session,
+    SubscribeRequest, Subscription, View,
+};
+use crate::history::{
+    Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, Response, StateDump,
+};
+
+/// The history of a run, grouped by subject. Build it with [`IndexedHistory::from_entries`].
+#[derive(Debug, Default)]
+pub struct IndexedHistory {
+    pub connections: BTreeMap<u32, Connection>,
+    pub sessions: Vec<Session>,
+    /// Published messages and wills, by message ID.
+    pub messages: BTreeMap<String, SentMessage>,
+    pub subscribe_requests: Vec<SubscribeRequest>,
+    pub reads: Vec<RetainedRead>,
+    pub faults: Vec<Fault>,
+    pub views: Vec<View>,
+    pub state_dumps: Vec<StateDump>,
+    /// Time, node and cause of each unexpected node exit.
+    pub crashes: Vec<(Micros, String, String)>,
+    /// Time, description and error (if it failed) of each admin command.
+    pub admin_commands: Vec<(Micros, String, Option<String>)>,
+    /// The start time of each phase that the run reached.
+    pub phases: BTreeMap<Phase, Micros>,
+    /// The time at which the run finished or was aborted, or else of the last entry.
+    pub end: Micros,
+    /// Number of operations that clients invoked.
+    pub operations_invoked: usize,
+    pub operations_succeeded: usize,
+    operations: BTreeMap<u64, Operation>,
+    /// The ID of the latest UNSUBSCRIBE operation for each connection and filter.
+    last_unsubscribe: BTreeMap<(u32, String), u64>,
+    /// For each client ID, the index of the session that its next connection may resume.
+    resumable_sessions: BTreeMap<String, usize>,
+    /// Maps a fault ID to its index in `faults`.
+    fault_indices: BTreeMap<u32, usize>,
+}
+
+/// What to update when an invoked operation completes.
+#[derive(Debug)]
+enum Operation {
+    /// Contains the connection ID.
+    Connect(u32),
+    Subscribe {
+        /// Index in `subscribe_requests`.
+        request: usize,
+        qos: u8,
+    },
+    Unsubscribe {
+        connection: u32,
+        filter: String,
+        sent_at: Micros,
+    },
+    /// Contains the message ID.
+    Publish(String),
+    /// Contains the index in `reads`.
+    Read(usize),
+    /// An operation whose response needs no handling.
+    Other,
+}
+
+impl IndexedHistory {
+    pub fn from_entries(entries: &[Entry]) -> Self {
+        let mut history = Self::default();
+        for entry in entries {
+            if history.phase(Phase::Aborted).is_some() {
+                break;
+            }
+            let is_finished = history.phase(Phase::Finished).is_some();
+            // After the run finishes, only crashes count: nodes must also shut down cleanly.
+            if !is_finished || matches!(entry.event, Event::Crashed { .. }) {
+                history.apply_event(entry.at, &entry.event);
+            }
+            if !is_finished {
+                history.end = history.end.max(entry.at);
+            }
+        }
+        for session in &mut history.sessions {
+            // Messages on an older connection were sent first, even if the client read them later.
+            let messages = &mut session.received;
+            messages.sort_by_key(|(_, received)| received.connection);
+        }
+        for fault in &mut history.faults {
+            fault.span.end = fault.span.end.min(history.end);
+        }
+        history
+    }
+
+    fn apply_event(&mut self, at: Micros, event: &Event) {
+        match event {
+            Event::Invoke { operation, action } => {
+                self.operations_invoked += 1;
+                let pending = self.invoke(at, *operation, action);
+                self.operations.insert(*operation, pending);
+            }
+            Event::Ok {
+                operation,
+                response,
+            } => {
+                self.operations_succeeded += 1;
+                self.complete(at, *operation, response);
+            }
+            Event::Retransmitted {
+                operation,
+                connection,
+            } => {
+                if let Some(Operation::Publish(id)) = self.operations.get(operation)
+                    && let Some(sent) = self.messages.get_mut(id)
+                {
+                    let node_of = |id: &u32| self.connections.get(id).map(|id| &id.node);
+                    sent.changed_node |= node_of(&sent.connection) != node_of(connection);
+                    sent.retransmitted_at = Some(at);
+                    sent.connection = *connection;
+                }
+            }
+            Event::Received(received) => {
+                if let Some(session) = self.session_mut(received.connection) {
+                    session.received.push((at, received.clone()));
+                }
+            }
+            Event::ConnectionLost { connection, .. } => {
+                self.close_connection(at, *connection, CloseReason::Lost);
+            }
+            Event::Fault { fault_id, stage } => self.apply_fault_stage(at, *fault_id, stage),
+            Event::View {
+                node,
+                revision,
+                digest,
+            } => self.views.push(View {
+                at,
+                node: node.clone(),
+                revision: *revision,
+                digest: digest.clone(),
+            }),
+            Event::Phase(phase) => {
+                self.phases.insert(*phase, at);
+            }
+            Event::StateDump(dump) => self.state_dumps.push(dump.clone()),
+            Event::Crashed { node, cause } => {
+                self.crashes.push((at, node.clone(), cause.clone()));
+            }
+            Event::AdminCommand { description, error } => {
+                self.admin_commands
+                    .push((at, description.clone(), error.clone()));
+            }
+            // A rejected message may still have been delivered, so only note the rejection.
+            Event::Fail { operation, .. } => {
+                if let Some(Operation::Publish(id)) = self.operations.get(operation)
+                    && let Some(sent) = self.messages.get_mut(id)
+                {
+                    sent.rejected_at = Some(at);
+                }
+            }
+            Event::Started { .. }
+            | Event::Info { .. }
+            | Event::Up { .. }
+            | Event::Down { .. }
+            | Event::Leader { .. } => {}
+        }
+    }
+
+    fn invoke(&mut self, at: Micros, operation_id: u64, action: &Action) -> Operation {
+        match action {
+            Action::Connect {
+                connection,
+                client,
+                node,
+                is_persistent,
+                will,
+            } => {
+                self.connections.insert(
+                    *connection,
+                    Connection {
+                        client: client.clone(),
+                        node: node.clone(),
+                        is_persistent: *is_persistent,
+                        connect_sent_at: at,
+                        connected_at: None,
+                        closed: None,
+                        session: None,
+                        session_present: false,
+                    },
+                );
+                if let Some(will) = will {
+                    self.add_message(at, *connection, will, true);
+                }
+                if !is_persistent {
+                    self.end_session(at, client);
+                }
+                Operation::Connect(*connection)
+            }
+            Action::Subscribe {
+                connection,
+                filter,
+                qos,
+            } => {
+                self.add_requested_filter(at, *connection, filter);
+                self.subscribe_requests.push(SubscribeRequest {
+                    connection: *connection,
+                    filter: filter.clone(),
+                    sent_at: at,
+                    granted_at: None,
+                });
+                Operation::Subscribe {
+                    request: self.subscribe_requests.len() - 1,
+                    qos: *qos,
+                }
+            }
+            Action::Unsubscribe { connection, filter } => {
+                if let Some(session) = self.session_mut(*connection) {
+                    session.unsubscribe(at, filter);
+                }
+                let key = (*connection, filter.clone());
+                self.last_unsubscribe.insert(key, operation_id);
+                Operation::Unsubscribe {
+                    connection: *connection,
+                    filter: filter.clone(),
+                    sent_at: at,
+                }
+            }
+            Action::Publish {
+                connection,
+                message,
+            } => {
+                self.add_message(at, *connection, message, false);
+                Operation::Publish(message.id.clone())
+            }
+            Action::ReadRetained { connection, topic } => {
+                let session = self.session_mut(*connection);
+                // A topic may be read repeatedly; one open filter covers all of those reads.
+                if !session.is_some_and(|session| session.has_requested(topic)) {
+                    self.add_requested_filter(at, *connection, topic);
+                }
+                self.reads.push(RetainedRead {
+                    connection: *connection,
+                    topic: topic.clone(),
+                    sent_at: at,
+                    response: None,
+                });
+                Operation::Read(self.reads.len() - 1)
+            }
+            Action::Disconnect { connection } => {
+                self.close_connection(at, *connection, CloseReason::Disconnected);
+                Operation::Other
+            }
+            Action::Abort { connection } => {
+                self.close_connection(at, *connection, CloseReason::Aborted);
+                Operation::Other
+            }
+        }
+    }
+
+    fn add_message(&mut self, at: Micros, connection: u32, message: &Message, is_will: bool) {
+        let sent = SentMessage {
+            message: message.clone(),
+            connection,
+            sequence: self.messages.len(),
+            sent_at: at,
+            acknowledged_at: None,
+            rejected_at: None,
+            is_will,
+            retransmitted_at: None,
+            changed_node: false,
+        };
+        self.messages.insert(message.id.clone(), sent);
+    }
+
+    fn add_requested_filter(&mut self, at: Micros, connection: u32, filter: &str) {
+        if let Some(session) = self.session_mut(connection) {
+            session.requested_filters.push(RequestedFilter {
+                filter: filter.to_owned(),
+                since: at,
+                until: None,
+            });
+        }
+    }
+
+    fn complete(&mut self, at: Micros, operation_id: u64, response: &Response) {
+        // Operations are never removed, because a message may be retransmitted after its
+        // acknowledgement.
+        let Some(operation) = self.operations.get(&operation_id) else {
+            return;
+        };
+        match (operation, response) {
+            (Operation::Connect(connection), Response::Connected { session_present }) => {
+                self.on_connack(at, *connection, *session_present);
+            }
+            (Operation::Subscribe { request, qos }, _) => {
+                let (request, qos) = (&mut self.subscribe_requests[*request], *qos);
+                request.granted_at = Some(at);
+                let (connection, filter) = (request.connection, request.filter.clone());
+                // A later UNSUBSCRIBE was sent before this SUBACK arrived.
+                let unsubscribe_id = self.last_unsubscribe.get(&(connection, filter.clone()));
+                if unsubscribe_id.is_some_and(|unsubscribe_id| *unsubscribe_id > operation_id) {
+                    return;
+                }
+                if let Some(session) = self.session_mut(connection) {
+                    // Subscribing to the same filter again replaces the existing subscription.
+                    session.unsubscribe(at, &filter);
+                    session.subscriptions.push(Subscription {
+                        filter,
+                        qos,
+                        since: at,
+                        until: None,
+                    });
+                }
+            }
+            (
+                Operation::Unsubscribe {
+                    connection,
+                    filter,
+                    sent_at,
+                },
+                _,
+            ) => {
+                let (connection, filter, sent_at) = (*connection, filter.clone(), *sent_at);
+                if let Some(session) = self.session_mut(connection) {
+                    let filters = session.requested_filters.iter_mut();
+                    let removed = filters.filter(|requested| {
+                        requested.filter == filter && requested.since <= sent_at
+                    });
+                    removed.for_each(|requested| requested.until = requested.until.or(Some(at)));
+                }
+            }
+            (Operation::Publish(id), _) => {
+                if let Some(sent) = self.messages.get_mut(id) {
+                    sent.acknowledged_at = Some(at).filter(|_| sent.message.qos > 0);
+                }
+            }
+            (Operation::Read(read), Response::Retained { message_id }) => {
+                self.reads[*read].response = Some((at, message_id.clone()));
+            }
+            _ => {}
+        }
+    }
+
+    fn on_connack(&mut self, at: Micros, connection_id: u32, session_present: bool) {
+        let Some(connection) = self.connections.get_mut(&connection_id) else {
+            return;
+        };
+        connection.connected_at = Some(at);
+        let client = connection.client.clone();
+        let node = connection.node.clone();
+        let is_persistent = connection.is_persistent;
+        let resumed = self
+            .resumable_sessions
+            .get(&client)
+            .filter(|_| session_present);
+        let session = match resumed {
+            Some(session) => *session,
+            None => {
+                self.end_session(at, &client);
+                self.sessions.push(Session {
+                    client: client.clone(),
+                    node: node.clone(),
+                    is_persistent,
+                    connections: Vec::new(),
+                    subscriptions: Vec::new(),
+                    requested_filters: Vec::new(),
+                    received: Vec::new(),
+                    ended_at: None,
+                });
+                self.sessions.len() - 1
+            }
+        };
+        self.resumable_sessions.insert(client, session);
+        if let Some(connection) = self.connections.get_mut(&connection_id) {
+            connection.session = Some(session);
+            connection.session_present = session_present;
+        }
+        let session = &mut self.sessions[session];
+        session.node = node;
+        session.connections.push(connection_id);
+    }
+
+    fn end_session(&mut self, at: Micros, client: &str) {
+        if let Some(session) = self.resumable_sessions.remove(client) {
+            self.sessions[session].ended_at.get_or_insert(at);
+        }
+    }
+
+    fn session_mut(&mut self, connection: u32) -> Option<&mut Session> {
+        let session = self.connections.get(&connection)?.session?;
+        Some(&mut self.sessions[session])
+    }
+
+    fn close_connection(&mut self, at: Micros, connection: u32, reason: CloseReason) {
+        if let Some(connection) = self.connections.get_mut(&connection) {
+            connection.closed.get_or_insert((at, reason));
+        }
+    }
+
+    fn apply_fault_stage(&mut self, at: Micros, fault_id: u32, stage: &FaultStage) {
+        if let FaultStage::Injected {
+            description,
+            nodes,
+            effect,
+        } = stage
+        {
+            self.fault_indices.insert(fault_id, self.faults.len());
+            self.faults.push(Fault {
+                description: description.clone(),
+                nodes: nodes.clone(),
+                effect: *effect,
+                span: at..Micros::MAX,
+                evidence: None,
+            });
+        }
+        let Some(index) = self.fault_indices.get(&fault_id) else {
+            return;
+        };
+        let fault = &mut self.faults[*index];
+        match stage {
+            FaultStage::Injected { .. } => {}
+            FaultStage::Confirmed { evidence } => fault.evidence = Some(evidence.clone()),
+            FaultStage::Healed => fault.span.end = at,
+        }
+    }
+
+    /// The time at which `phase` started, if the run reached it.
+    pub fn phase(&self, phase: Phase) -> Option<Micros> {
+        self.phases.get(&phase).copied()
+    }
+
+    pub fn publisher_connection(&self, sent: &SentMessage) -> Option<&Connection> {
+        self.connections.get(&sent.connection)
+    }
+
+    /// The faults that affect any of `nodes` during `window`, including those that only cause
+    /// delay. Each fault counts as active until `grace` after it was healed.
+    pub fn faults_affecting<'a>(
+        &'a self,
+        nodes: &'a [&'a str],
+        window: Range<Micros>,
+        grace: Micros,
+    ) -> impl Iterator<Item = &'a Fault> {
+        self.faults.iter().filter(move |fault| {
+            let overlaps = fault.span.start < window.end
+                && window.start < fault.span.end.saturating_add(grace);
+            overlaps
+                && fault.effect != FaultEffect::None
+                && fault
+                    .nodes
+                    .iter()
+                    .any(|node| nodes.contains(&node.as_str()))
+        })
+    }
+
+    /// Whether any node's disk is full at time `at`, or was within the preceding `grace`.
+    ///
+    /// Such faults are recognised by their description, which must end with "is full".
+    pub fn has_full_disk(&self, at: Micros, grace: Micros) -> bool {
+        let mut faults = self
+            .faults
+            .iter()
+            .filter(|fault| fault.description.ends_with("is full"));
+        faults.any(|fault| fault.span.start <= at && at < fault.span.end.saturating_add(grace))
+    }
+
+    /// Whether any of `nodes` was crashed or unreachable during `window`, counting each fault as
+    /// active until `grace` after it was healed.
+    pub fn is_disrupted(&self, nodes: &[&str], window: Range<Micros>, grace: Micros) -> bool {
+        let mut faults = self.faults_affecting(nodes, window, grace);
+        faults.any(|fault| fault.effect != FaultEffect::Delay)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::script::Script;
+
+    #[test]
+    fn unsubscribe_before_suback_leaves_no_subscription() {
+        let script = Script::new().connect(1, "client", "rep1");
+        let script = script.subscribe_and_unsubscribe(1, "t");
+        let subscriptions = &script.to_history().sessions[0].subscriptions;
+        assert!(subscriptions.is_empty(), "{subscriptions:?}");
+    }
+}

@@ -1,0 +1,164 @@
+//! The records into which a test run's history is grouped: connections, sessions, subscriptions,
+//! messages and faults. All times are as observed by the clients.
+
+use std::ops::Range;
+
+use crate::history::{FaultEffect, Message, Micros, ReceivedMessage};
+use crate::topics;
+
+/// One connection attempt of a client, whether or not it succeeded.
+#[derive(Debug)]
+pub struct Connection {
+    pub client: String,
+    pub node: String,
+    pub is_persistent: bool,
+    pub connect_sent_at: Micros,
+    /// When the CONNACK arrived.
+    pub connected_at: Option<Micros>,
+    pub closed: Option<(Micros, CloseReason)>,
+    /// Index in `IndexedHistory::sessions`; set once the CONNACK has arrived.
+    pub session: Option<usize>,
+    /// The Session Present flag of the CONNACK.
+    pub session_present: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CloseReason {
+    /// The client sent DISCONNECT.
+    Disconnected,
+    /// The client closed the connection without DISCONNECT.
+    Aborted,
+    /// The node or the network closed the connection.
+    Lost,
+}
+
+/// An MQTT session, which may span several connections.
+#[derive(Debug)]
+pub struct Session {
+    pub client: String,
+    /// The node of the most recent connection.
+    pub node: String,
+    pub is_persistent: bool,
+    pub connections: Vec<u32>,
+    pub subscriptions: Vec<Subscription>,
+    /// Every filter that the client subscribed to, whether or not a SUBACK arrived.
+    pub requested_filters: Vec<RequestedFilter>,
+    pub received: Vec<(Micros, ReceivedMessage)>,
+    /// When the client discarded this session or replaced it with a new one.
+    pub ended_at: Option<Micros>,
+}
+
+/// The period in which a subscription was definitely active, so messages must arrive.
+#[derive(Debug)]
+pub struct Subscription {
+    pub filter: String,
+    pub qos: u8,
+    /// When the SUBACK arrived.
+    pub since: Micros,
+    /// When the UNSUBSCRIBE was sent, or another subscription replaced this one.
+    pub until: Option<Micros>,
+}
+
+/// The period in which a subscription was possibly active, so messages may arrive.
+#[derive(Debug, Clone)]
+pub struct RequestedFilter {
+    pub filter: String,
+    /// When the SUBSCRIBE was sent.
+    pub since: Micros,
+    /// When the UNSUBACK arrived.
+    pub until: Option<Micros>,
+}
+
+/// A published message, or a will that was sent with a CONNECT.
+#[derive(Debug)]
+pub struct SentMessage {
+    pub message: Message,
+    /// The connection on which it was most recently sent.
+    pub connection: u32,
+    /// Position in the send order of all messages of the run.
+    pub sequence: usize,
+    pub sent_at: Micros,
+    /// Always `None` for QoS 0.
+    pub acknowledged_at: Option<Micros>,
+    /// When the cluster rejected the message.
+    pub rejected_at: Option<Micros>,
+    pub is_will: bool,
+    /// When the client last retransmitted the message.
+    pub retransmitted_at: Option<Micros>,
+    /// Whether a retransmission went to a different node.
+    pub changed_node: bool,
+}
+
+#[derive(Debug)]
+pub struct SubscribeRequest {
+    pub connection: u32,
+    pub filter: String,
+    pub sent_at: Micros,
+    pub granted_at: Option<Micros>,
+}
+
+/// A subscription made in order to read a topic's retained message.
+#[derive(Debug)]
+pub struct RetainedRead {
+    pub connection: u32,
+    pub topic: String,
+    pub sent_at: Micros,
+    /// The arrival time and ID of the retained message, if one was received.
+    pub response: Option<(Micros, String)>,
+}
+
+/// A fault injected by the test harness.
+#[derive(Debug)]
+pub struct Fault {
+    pub description: String,
+    pub nodes: Vec<String>,
+    pub effect: FaultEffect,
+    pub span: Range<Micros>,
+    /// The observation that confirmed that the fault took effect, if any.
+    pub evidence: Option<String>,
+}
+
+/// The digest of a node's replicated state at a revision (Raft log index).
+#[derive(Debug)]
+pub struct View {
+    pub at: Micros,
+    pub node: String,
+    pub revision: u64,
+    pub digest: String,
+}
+
+impl Session {
+    pub(super) fn has_requested(&self, filter: &str) -> bool {
+        let mut filters = self.requested_filters.iter();
+        filters.any(|requested| requested.filter == filter && requested.until.is_none())
+    }
+
+    pub(super) fn unsubscribe(&mut self, at: Micros, filter: &str) {
+        let subscriptions = self.subscriptions.iter_mut();
+        for subscription in subscriptions
+            .filter(|subscription| subscription.filter == filter && subscription.until.is_none())
+        {
+            subscription.until = Some(at);
+        }
+    }
+}
+
+impl Subscription {
+    /// The group name, if this is a shared subscription.
+    pub fn group(&self) -> Option<&str> {
+        topics::split_shared(&self.filter).map(|(group, _)| group)
+    }
+
+    pub fn matches(&self, topic: &str) -> bool {
+        topics::matches(&self.filter, topic)
+    }
+}
+
+impl RequestedFilter {
+    /// Whether this filter justifies delivering `sent` at `received_at`.
+    pub fn allows(&self, sent: &SentMessage, received_at: Micros) -> bool {
+        let was_active =
+            self.since <= received_at && self.until.is_none_or(|until| sent.sent_at <= until);
+        was_active && topics::matches(&self.filter, &sent.message.topic)
+    }
+}

@@ -1,0 +1,97 @@
+//! Checks that every received message was really published, is unmodified, and matches a filter
+//! that the receiver had subscribed to.
+
+use super::{CheckResult, format_seconds};
+use crate::history::{Micros, ReceivedMessage};
+use crate::indexed::{IndexedHistory, Session};
+
+pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+    let mut result = CheckResult::default();
+    for session in &history.sessions {
+        for (received_at, received) in &session.received {
+            result.checked += 1;
+            if let Some(problem) = find_problem(history, session, *received_at, received) {
+                result.add_violation(
+                    *received_at..*received_at,
+                    &[&received.id, &session.client],
+                    format!(
+                        "{} on {} received {} on {} at {}, {problem}.",
+                        session.client,
+                        session.node,
+                        received.id,
+                        received.topic,
+                        format_seconds(*received_at)
+                    ),
+                );
+            }
+        }
+    }
+    result
+}
+
+/// Returns what is wrong with a delivery, as a clause for the violation message.
+fn find_problem(
+    history: &IndexedHistory,
+    session: &Session,
+    received_at: Micros,
+    received: &ReceivedMessage,
+) -> Option<&'static str> {
+    let Some(sent) = history.messages.get(&received.id) else {
+        return Some("but it was never published");
+    };
+    let message = &sent.message;
+    let is_subscribed = session
+        .requested_filters
+        .iter()
+        .any(|filter| filter.allows(sent, received_at));
+    match () {
+        () if message.topic != received.topic => Some("but it was published to a different topic"),
+        () if received_at < sent.sent_at => Some("before it was published"),
+        () if received.qos > message.qos => Some("with a higher QoS than it was published with"),
+        () if received.retain && !message.retain => {
+            Some("with the RETAIN flag, but it was not retained")
+        }
+        () if !is_subscribed => Some("without a matching subscription"),
+        () => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::script::Script;
+
+    #[test]
+    fn unpublished_or_unsubscribed_message_is_a_violation() {
+        let script = || {
+            Script::new()
+                .connect(1, "subscriber", "rep1")
+                .subscribe(1, "t", 1)
+                .publish(1, "m1", "t", 1)
+                .publish(1, "m2", "u", 1)
+        };
+        for (id, expected) in [("m1", 0), ("m2", 1), ("corrupt", 1)] {
+            let result = check(&script().receive(1, id).finish().to_history());
+            assert_eq!(result.violations.len(), expected, "{id}");
+        }
+        let unsubscribed = Script::new().connect(1, "client", "rep1");
+        let unsubscribed = unsubscribed.publish(1, "m1", "t", 1).receive(1, "m1");
+        let result = check(&unsubscribed.to_history());
+        assert_eq!(result.violations.len(), 1);
+    }
+
+    #[test]
+    fn only_in_flight_messages_may_arrive_after_unsuback() {
+        let script = Script::new()
+            .connect(1, "client", "rep1")
+            .subscribe(1, "t", 1)
+            .publish(1, "m1", "t", 1)
+            .unsubscribe(1, "t")
+            .publish(1, "m2", "t", 1);
+        for (id, expected) in [("m1", 0), ("m2", 1)] {
+            let script = script.clone().receive(1, id);
+            let result = check(&script.to_history());
+            assert_eq!(result.violations.len(), expected, "{id}");
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Finds messages that a subscriber should have received but did not. Shared by the delivery
+//! checkers, each of which supplies its own rule for when a delivery is required.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{CheckResult, DISCONNECT_GRACE, SECOND, format_seconds};
+use crate::history::{Micros, Phase};
+use crate::indexed::{IndexedHistory, SentMessage, Session, Subscription};
+
+/// Time allowed for an accepted message to be sent on to its subscribers.
+const DISPATCH_GRACE: Micros = SECOND / 20;
+
+/// Publisher connection, topic and QoS. Messages of one stream are delivered in order.
+type Stream<'a> = (u32, &'a str, u8);
+
+/// Checks every non-shared subscription against the messages published while it was active.
+///
+/// `required_since` returns the time from which a delivery is required, provided that the
+/// subscriber stays connected, or `None` if it is not required.
+pub(super) fn check(
+    history: &IndexedHistory,
+    required_since: impl Fn(&SentMessage, &Session, &Subscription) -> Option<Micros>,
+) -> CheckResult {
+    let mut by_topic = BTreeMap::<&str, Vec<&SentMessage>>::new();
+    for sent in history.messages.values().filter(|sent| !sent.is_will) {
+        by_topic.entry(&sent.message.topic).or_default().push(sent);
+    }
+    for messages in by_topic.values_mut() {
+        messages.sort_unstable_by_key(|sent| sent.sent_at);
+    }
+    let mut result = CheckResult::default();
+    for session in &history.sessions {
+        let received_ids = session
+            .received
+            .iter()
+            .map(|(_, received)| received.id.as_str());
+        let received_ids: BTreeSet<&str> = received_ids.collect();
+        let newest = newest_received(history, session);
+        let subscriptions = session.subscriptions.iter();
+        for subscription in subscriptions.filter(|subscription| subscription.group().is_none()) {
+            let matching_topics = by_topic
+                .iter()
+                .filter(|(topic, _)| subscription.matches(topic));
+            for sent in matching_topics.flat_map(|(_, sent)| published_during(sent, subscription)) {
+                let Some(required_at) = required_since(sent, session, subscription) else {
+                    continue;
+                };
+                // Messages that are still queued when the client unsubscribes may be dropped.
+                let is_still_subscribed = subscription
+                    .until
+                    .is_none_or(|until| required_at + DISPATCH_GRACE <= until);
+                let is_skipped = newest
+                    .get(&stream(sent))
+                    .is_some_and(|newest_sequence| sent.sequence < *newest_sequence);
+                let is_overdue = || {
+                    stayed_connected(history, session)
+                        || is_skipped && is_fault_free(history, session, sent, required_at)
+                };
+                if !is_still_subscribed || !is_overdue() {
+                    continue;
+                }
+                result.checked += 1;
+                if !received_ids.contains(sent.message.id.as_str()) {
+                    report_violation(
+                        &mut result,
+                        history,
+                        session,
+                        subscription,
+                        sent,
+                        required_at,
+                    );
+                }
+            }
+        }
+    }
+    result
+}
+
+/// The messages published while `subscription` was active. `messages` must be sorted by time.
+fn published_during<'a, 'b>(
+    messages: &'a [&'b SentMessage],
+    subscription: &Subscription,
+) -> &'a [&'b SentMessage] {
+    let first = messages.partition_point(|message| message.sent_at < subscription.since);
+    let until = subscription.until.unwrap_or(Micros::MAX);
+    let end = messages.partition_point(|message| message.sent_at < until);
+    &messages[first..end.max(first)]
+}
+
+fn stream(sent: &SentMessage) -> Stream<'_> {
+    (sent.connection, &sent.message.topic, sent.message.qos)
+}
+
+/// The highest sequence number that `session` received from each stream. All earlier messages of
+/// that stream should have arrived too.
+fn newest_received<'a>(
+    history: &'a IndexedHistory,
+    session: &Session,
+) -> BTreeMap<Stream<'a>, usize> {
+    let mut newest = BTreeMap::new();
+    let live_messages = session
+        .received
+        .iter()
+        .filter(|(_, received)| !received.retain);
+    for sent in live_messages.filter_map(|(_, received)| history.messages.get(&received.id)) {
+        let sequence: &mut usize = newest.entry(stream(sent)).or_default();
+        *sequence = sent.sequence.max(*sequence);
+    }
+    newest
+}
+
+/// Whether the session stayed connected until the run finished, so that every delivery was due.
+fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
+    let last_connection = session.connections.last();
+    let last_connection =
+        last_connection.and_then(|connection| history.connections.get(connection));
+    let has_left = session.ended_at.is_some()
+        || last_connection.is_none_or(|connection| connection.closed.is_some());
+    !has_left && history.phase(Phase::Finished).is_some()
+}
+
+/// Whether no fault disrupted the subscriber's node. A partitioned node may miss messages and still
+/// deliver later ones before it disconnects its clients.
+fn is_fault_free(
+    history: &IndexedHistory,
+    session: &Session,
+    sent: &SentMessage,
+    required_at: Micros,
+) -> bool {
+    !history.is_disrupted(
+        &[&session.node],
+        sent.sent_at..required_at + 1,
+        DISCONNECT_GRACE,
+    )
+}
+
+fn report_violation(
+    result: &mut CheckResult,
+    history: &IndexedHistory,
+    session: &Session,
+    subscription: &Subscription,
+    sent: &SentMessage,
+    required_at: Micros,
+) {
+    let message = &sent.message;
+    let publisher = history.publisher_connection(sent);
+    let (publisher_client, publisher_node) = publisher.map_or(("?", "?"), |connection| {
+        (&connection.client, &connection.node)
+    });
+    let ack_clause = match sent.acknowledged_at {
+        Some(acknowledged_at) => format!(", acknowledged at {}", format_seconds(acknowledged_at)),
+        None => String::new(),
+    };
+    result.add_violation(
+        sent.sent_at..required_at,
+        &[&message.id, &session.client, &message.topic],
+        format!(
+            "{} on {} subscribed to {} at {} but never received {}, which {publisher_client} on \
+             {publisher_node} published to {} with QoS {} at {}{ack_clause}.",
+            session.client,
+            session.node,
+            subscription.filter,
+            format_seconds(subscription.since),
+            message.id,
+            message.topic,
+            message.qos,
+            format_seconds(sent.sent_at),
+        ),
+    );
+}

@@ -1,0 +1,122 @@
+//! Checks that no session receives a message twice, except for QoS 1 redeliveries with the DUP flag
+//! and certain retransmissions by the publisher.
+
+use std::collections::BTreeMap;
+
+use super::{CheckResult, SECOND, format_seconds};
+use crate::history::Micros;
+use crate::indexed::IndexedHistory;
+
+const EXACTLY_ONCE: u8 = 2;
+/// How long after reconnecting a client may still read messages from its previous connection.
+const LATE_READ_GRACE: Micros = SECOND;
+
+pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+    let mut result = CheckResult::default();
+    for session in &history.sessions {
+        let mut received_times = BTreeMap::new();
+        // Retained messages are legitimately sent again for each new subscription.
+        for (received_at, received) in session
+            .received
+            .iter()
+            .filter(|(_, received)| !received.retain)
+        {
+            result.checked += 1;
+            let Some(previous_at) = received_times.insert(received.id.as_str(), *received_at)
+            else {
+                continue;
+            };
+            let sent = history.messages.get(&received.id);
+            let is_retransmitted = sent.is_some_and(|sent| {
+                // If the publisher moved to another node, that node cannot know whether the old one
+                // forwarded the message. Persistent sessions are still protected, because they read
+                // from the replicated message log, which removes duplicates.
+                let cannot_deduplicate = sent.changed_node && !session.is_persistent;
+                sent.retransmitted_at.is_some()
+                    && (sent.message.qos != EXACTLY_ONCE || cannot_deduplicate)
+            });
+            let is_marked_duplicate = received.duplicate && received.qos == 1;
+            // The other copy came from the previous connection but was read after this one, so the
+            // client had not seen it when this one was sent.
+            let connection = history.connections.get(&received.connection);
+            let connected_at = connection.and_then(|connection| connection.connected_at);
+            let is_late_read = previous_at > *received_at
+                && connected_at
+                    .is_some_and(|connected_at| previous_at < connected_at + LATE_READ_GRACE);
+            if !is_retransmitted && !is_marked_duplicate && !is_late_read {
+                result.add_violation(
+                    previous_at.min(*received_at)..previous_at.max(*received_at),
+                    &[&received.id, &session.client],
+                    format!(
+                        "{} on {} received {} with QoS {} twice: at {} and at {}.",
+                        session.client,
+                        session.node,
+                        received.id,
+                        received.qos,
+                        format_seconds(previous_at),
+                        format_seconds(*received_at),
+                    ),
+                );
+            }
+        }
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::script::Script;
+
+    #[test]
+    fn duplicate_is_a_violation_unless_redelivery_is_allowed() {
+        for (qos, has_dup_flag, expected) in
+            [(2, false, 1), (1, false, 1), (1, true, 0), (2, true, 1)]
+        {
+            let script = Script::new()
+                .connect(1, "subscriber", "rep1")
+                .subscribe(1, "t", 2)
+                .publish(1, "m1", "t", qos)
+                .receive(1, "m1");
+            let script = match has_dup_flag {
+                true => script.receive_duplicate(1, "m1"),
+                false => script.receive(1, "m1"),
+            };
+            let result = check(&script.finish().to_history());
+            assert_eq!(result.violations.len(), expected, "{qos} {has_dup_flag}");
+        }
+        for (is_persistent, node, expected) in
+            [(false, "rep1", 1), (false, "rep2", 0), (true, "rep2", 1)]
+        {
+            let script = match is_persistent {
+                true => Script::new().connect_persistent(1, "subscriber", "rep1"),
+                false => Script::new().connect(1, "subscriber", "rep1"),
+            };
+            let script = script
+                .subscribe(1, "t", 2)
+                .connect_persistent(2, "publisher", "rep1")
+                .publish(2, "m1", "t", 2)
+                .receive(1, "m1")
+                .abort(2)
+                .resume(4, "publisher", node)
+                .retransmit(4, "m1");
+            let result = check(&script.receive(1, "m1").to_history());
+            assert_eq!(result.violations.len(), expected, "{is_persistent} {node}");
+        }
+        for (qos, expected) in [(1, 0), (2, 1)] {
+            let script = Script::new()
+                .connect_persistent(1, "subscriber", "rep1")
+                .subscribe(1, "t", qos)
+                .publish(1, "m1", "t", qos)
+                .resume(2, "subscriber", "rep1");
+            let late_read = script.clone().receive_duplicate(2, "m1").receive(1, "m1");
+            assert_eq!(check(&late_read.to_history()).violations.len(), 0);
+            let redelivered = script.receive(1, "m1").receive_duplicate(2, "m1");
+            assert_eq!(
+                check(&redelivered.to_history()).violations.len(),
+                expected,
+                "{qos}"
+            );
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Checks the route and client tables that nodes list at the end of a run: they must contain every
+//! connected client and its subscriptions, and nothing left over from disconnected clients.
+
+use std::collections::BTreeSet;
+
+use super::CheckResult;
+use crate::history::Micros;
+use crate::indexed::{IndexedHistory, Session};
+
+/// A table entry: (topic filter, node) or (client ID, node).
+type TableEntry<'a> = (&'a str, &'a str);
+
+/// The expected contents of one table.
+struct Expected<'a> {
+    /// "route" or "client", for violation messages.
+    kind: &'static str,
+    required: BTreeSet<TableEntry<'a>>,
+    allowed: BTreeSet<TableEntry<'a>>,
+}
+
+pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+    let mut result = CheckResult::default();
+    let (routes, clients) = (expected_routes(history), expected_clients(history));
+    for dump in &history.state_dumps {
+        let listed = dump.routes.iter().flat_map(|(filter, nodes)| {
+            let nodes = nodes.iter();
+            nodes.map(move |node| (filter.as_str(), node.as_str()))
+        });
+        routes.compare(&mut result, history, &dump.node, &listed.collect());
+        let listed = dump.clients.iter();
+        let listed = listed.map(|(client, node)| (client.as_str(), node.as_str()));
+        clients.compare(&mut result, history, &dump.node, &listed.collect());
+    }
+    result
+}
+
+/// The sessions that are still connected at the end of the history.
+fn connected_sessions(history: &IndexedHistory) -> impl Iterator<Item = &Session> {
+    history.sessions.iter().filter(|session| {
+        let last_connection = session.connections.last();
+        let last_connection = last_connection.and_then(|id| history.connections.get(id));
+        session.ended_at.is_none()
+            && last_connection.is_some_and(|connection| connection.closed.is_none())
+    })
+}
+
+fn expected_clients(history: &IndexedHistory) -> Expected<'_> {
+    let clients =
+        connected_sessions(history).map(|session| (session.client.as_str(), session.node.as_str()));
+    let clients: BTreeSet<TableEntry<'_>> = clients.collect();
+    Expected {
+        kind: "client",
+        required: clients.clone(),
+        allowed: clients,
+    }
+}
+
+fn expected_routes(history: &IndexedHistory) -> Expected<'_> {
+    let granted = connected_sessions(history).flat_map(|session| {
+        let granted = session
+            .subscriptions
+            .iter()
+            .filter(|subscription| subscription.until.is_none());
+        granted.map(|subscription| (subscription.filter.as_str(), session.node.as_str()))
+    });
+    // A subscription may be in effect even if its SUBACK was lost.
+    let requested = connected_sessions(history).flat_map(|session| {
+        let requested = session
+            .requested_filters
+            .iter()
+            .filter(|requested| requested.until.is_none());
+        requested.map(|requested| (requested.filter.as_str(), session.node.as_str()))
+    });
+    Expected {
+        kind: "route",
+        required: granted.collect(),
+        allowed: requested.collect(),
+    }
+}
+
+impl Expected<'_> {
+    fn compare(
+        &self,
+        result: &mut CheckResult,
+        history: &IndexedHistory,
+        node: &str,
+        listed: &BTreeSet<TableEntry<'_>>,
+    ) {
+        result.checked += self.required.union(listed).count() as u64;
+        let kind = self.kind;
+        let stale = listed.difference(&self.allowed).map(|entry| {
+            let (name, owner) = entry;
+            (
+                entry,
+                format!("{node} lists a stale {kind}: {name} on {owner}."),
+            )
+        });
+        let missing = self.required.difference(listed).map(|entry| {
+            let (name, owner) = entry;
+            (
+                entry,
+                format!("{node} is missing the {kind} {name} on {owner}."),
+            )
+        });
+        for ((name, owner), description) in stale.chain(missing) {
+            result.add_violation(
+                last_request_time(history, name)..history.end,
+                &[name, owner],
+                description,
+            );
+        }
+    }
+}
+
+/// The time of the last CONNECT with client ID `name`, or the last SUBSCRIBE to filter `name`.
+fn last_request_time(history: &IndexedHistory, name: &str) -> Micros {
+    let connections = history.connections.values();
+    let connect_times = connections
+        .filter(|connection| connection.client == name)
+        .map(|connection| connection.connect_sent_at);
+    let filters = history
+        .sessions
+        .iter()
+        .flat_map(|session| &session.requested_filters);
+    let subscribe_times = filters
+        .filter(|requested| requested.filter == name)
+        .map(|requested| requested.since);
+    connect_times
+        .chain(subscribe_times)
+        .max()
+        .unwrap_or(history.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::script::Script;
+
+    #[test]
+    fn stale_and_missing_entries_are_violations() {
+        let script = || {
+            Script::new()
+                .connect(1, "online", "rep1")
+                .subscribe(1, "a", 1)
+                .connect(2, "offline", "rep1")
+                .subscribe(2, "b", 1)
+                .abort(2)
+        };
+        for (routes, clients, expected) in [
+            (&["a"][..], &["online"][..], 0),
+            (&["a", "b"], &["online"], 1),
+            (&["a"], &["online", "offline"], 1),
+            (&[], &["online"], 1),
+        ] {
+            let script = script().state_dump("core1", "rep1", routes, clients);
+            let result = check(&script.to_history());
+            assert_eq!(result.violations.len(), expected, "{result:?}");
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Checks that each message reaches exactly one member of every matching shared subscription group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{CheckResult, SECOND, format_seconds};
+use crate::history::{Micros, Phase};
+use crate::indexed::{IndexedHistory, SentMessage, Session};
+
+/// A message published within this time of a node fault may be duplicated or lost, unless the group
+/// is persistent.
+const FAULT_GRACE: Micros = 8 * SECOND;
+
+pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+    let mut groups = BTreeMap::<(&str, &str), Vec<&Session>>::new();
+    for session in &history.sessions {
+        for subscription in &session.subscriptions {
+            if let Some(group) = subscription.group() {
+                let members = groups.entry((group, &subscription.filter)).or_default();
+                members.push(session);
+            }
+        }
+    }
+    let mut result = CheckResult::default();
+    for ((group, filter), members) in groups {
+        // For each message ID: the clients that received it, and their nodes.
+        let mut receivers = BTreeMap::<&str, BTreeMap<&str, &str>>::new();
+        // Messages that a member left unacknowledged go to another member with the DUP flag.
+        let mut redelivered = BTreeSet::<&str>::new();
+        for member in &members {
+            for (_, received) in &member.received {
+                if received.duplicate {
+                    redelivered.insert(&received.id);
+                    continue;
+                }
+                let receivers = receivers.entry(&received.id).or_default();
+                receivers.insert(&member.client, &member.node);
+            }
+        }
+        let persistent_since = persistent_since(&members, filter);
+        let stable_since = stable_member_since(history, &members, filter);
+        for sent in history.messages.values() {
+            if !is_only_for_group(sent, filter, &members) || sent.retransmitted_at.is_some() {
+                continue;
+            }
+            let must_arrive = sent.acknowledged_at.is_some()
+                && stable_since.is_some_and(|stable_since| stable_since <= sent.sent_at);
+            let receivers = receivers.get(sent.message.id.as_str());
+            let (clients, nodes): (Vec<&str>, Vec<&str>) = match receivers {
+                Some(receivers) => receivers.iter().unzip(),
+                // No member received it, so it may have been in flight to any of them.
+                None => (
+                    Vec::new(),
+                    members.iter().map(|member| &*member.node).collect(),
+                ),
+            };
+            let is_logged = persistent_since.is_some_and(|since| since <= sent.sent_at);
+            let is_logged = is_logged && sent.message.qos > 0;
+            if !is_logged && is_excused_by_fault(history, sent, nodes) {
+                continue;
+            }
+            // A member that stayed until the end must have drained the group's backlog.
+            let must_arrive = must_arrive
+                || is_logged && sent.acknowledged_at.is_some() && stable_since.is_some();
+            let has_arrived = !clients.is_empty() || redelivered.contains(sent.message.id.as_str());
+            result.checked += 1;
+            if clients.len() > 1 || must_arrive && !has_arrived {
+                report_violation(&mut result, group, sent, &clients);
+            }
+        }
+    }
+    result
+}
+
+/// Whether `sent` matches the group's filter and no member's non-shared subscription.
+fn is_only_for_group(sent: &SentMessage, filter: &str, members: &[&Session]) -> bool {
+    let subscriptions = members.iter().flat_map(|member| &member.subscriptions);
+    let mut matching =
+        subscriptions.filter(|subscription| subscription.matches(&sent.message.topic));
+    let mut matches_group = false;
+    let matches_non_shared = matching.any(|subscription| {
+        matches_group |= subscription.filter == filter;
+        subscription.group().is_none()
+    });
+    matches_group && !matches_non_shared
+}
+
+/// The time from which the cluster stores the group's messages in its log, because a member with a
+/// persistent session has subscribed with QoS 1 or 2.
+fn persistent_since(members: &[&Session], filter: &str) -> Option<Micros> {
+    let persistent = members.iter().filter(|member| member.is_persistent);
+    let subscriptions = persistent.flat_map(|member| &member.subscriptions);
+    let active = subscriptions.filter(|subscription| {
+        subscription.filter == filter && subscription.qos > 0 && subscription.until.is_none()
+    });
+    active.map(|subscription| subscription.since).min()
+}
+
+/// The earliest subscription time among members that stayed connected until the run finished.
+fn stable_member_since(
+    history: &IndexedHistory,
+    members: &[&Session],
+    filter: &str,
+) -> Option<Micros> {
+    history.phase(Phase::Finished)?;
+    let still_connected = members.iter().filter(|member| {
+        let last_connection = member.connections.last();
+        let last_connection = last_connection.and_then(|id| history.connections.get(id));
+        member.ended_at.is_none()
+            && last_connection.is_some_and(|connection| connection.closed.is_none())
+    });
+    let subscriptions = still_connected.flat_map(|member| &member.subscriptions);
+    let active = subscriptions
+        .filter(|subscription| subscription.filter == filter && subscription.until.is_none());
+    active.map(|subscription| subscription.since).min()
+}
+
+/// Whether a fault disrupted the publisher's node or one of `nodes` while `sent` was in flight.
+fn is_excused_by_fault<'a>(
+    history: &'a IndexedHistory,
+    sent: &SentMessage,
+    mut nodes: Vec<&'a str>,
+) -> bool {
+    let publisher = history.publisher_connection(sent);
+    nodes.extend(publisher.map(|connection| connection.node.as_str()));
+    let accepted_at = sent.acknowledged_at.unwrap_or(sent.sent_at);
+    history.is_disrupted(&nodes, sent.sent_at..accepted_at + FAULT_GRACE, FAULT_GRACE)
+}
+
+fn report_violation(result: &mut CheckResult, group: &str, sent: &SentMessage, receivers: &[&str]) {
+    let message = &sent.message;
+    let recipients = match receivers {
+        [] => "no member".to_owned(),
+        clients => clients.join(" and "),
+    };
+    result.add_violation(
+        sent.sent_at..sent.acknowledged_at.unwrap_or(sent.sent_at),
+        &[&message.id, &message.topic],
+        format!(
+            "{}, published to {} at {}, reached {recipients} of group {group}.",
+            message.id,
+            message.topic,
+            format_seconds(sent.sent_at)
+        ),
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::FaultEffect;
+    use crate::script::Script;
+
+    #[test]
+    fn persistent_group_must_receive_messages_despite_faults() {
+        let script = || {
+            Script::new()
+                .connect_persistent(1, "first", "rep1")
+                .subscribe(1, "$share/g/s", 1)
+                .connect(2, "second", "rep2")
+                .subscribe(2, "$share/g/s", 1)
+                .publish(2, "m1", "s", 1)
+                .acknowledge("m1")
+                .inject_fault("killed", &["rep1"], FaultEffect::Unreachable)
+                .heal()
+        };
+        let lost = script();
+        let redelivered = script().receive_duplicate(2, "m1");
+        let original_and_redelivered = script().receive(1, "m1").receive_duplicate(2, "m1");
+        let duplicated = script().receive(1, "m1").receive(2, "m1");
+        for (script, expected) in [
+            (lost, 1),
+            (redelivered, 0),
+            (original_and_redelivered, 0),
+            (duplicated, 1),
+        ] {
+            let result = check(&script.finish().to_history());
+            assert_eq!(result.violations.len(), expected);
+        }
+    }
+
+    #[test]
+    fn delivery_to_zero_or_two_members_is_a_violation() {
+        let script = || {
+            Script::new()
+                .connect(1, "first", "rep1")
+                .subscribe(1, "$share/g/s", 1)
+                .connect(2, "second", "rep2")
+                .subscribe(2, "$share/g/s", 1)
+                .publish(1, "m1", "s", 1)
+                .acknowledge("m1")
+        };
+        let lost = script();
+        let delivered_once = script().receive(2, "m1");
+        let duplicated = script().receive(2, "m1").receive(1, "m1");
+        for (script, expected) in [(lost, 1), (delivered_once, 0), (duplicated, 1)] {
+            let result = check(&script.finish().to_history());
+            assert_eq!(result.violations.len(), expected);
+        }
+    }
+}

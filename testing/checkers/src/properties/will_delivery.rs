@@ -1,0 +1,207 @@
+//! Checks that a will is delivered exactly once if its connection ends without DISCONNECT, and
+//! never if the client sent DISCONNECT or is still connected.
+
+use std::collections::BTreeMap;
+
+use super::{CheckResult, SECOND, format_seconds};
+use crate::history::{Micros, Phase};
+use crate::indexed::{CloseReason, Connection, IndexedHistory, SentMessage, Session};
+
+/// Time allowed for the cluster to learn of a DISCONNECT or to publish a will. A node fault this
+/// close to the end of a connection makes the outcome undefined.
+const FAULT_GRACE: Micros = 8 * SECOND;
+
+pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+    let mut result = CheckResult::default();
+    if history.phase(Phase::Finished).is_none() {
+        return result;
+    }
+    let deliveries = count_deliveries(history);
+    let sessions = history.sessions.iter().enumerate();
+    let stable_sessions: Vec<(usize, &Session)> = sessions
+        .filter(|(_, session)| stayed_connected(history, session))
+        .collect();
+    for will in history.messages.values().filter(|sent| sent.is_will) {
+        let Some(connection) = history.publisher_connection(will) else {
+            continue;
+        };
+        let Some(must_publish) = must_publish_will(history, will.connection, connection) else {
+            continue;
+        };
+        result.checked += 1;
+        let counts = deliveries.get(will.message.id.as_str());
+        for (index, count) in counts.into_iter().flatten() {
+            if !must_publish || *count > 1 {
+                let session = &history.sessions[*index];
+                report_violation(&mut result, session, connection, will, *count);
+            }
+        }
+        let has_received = |index| counts.is_some_and(|counts| counts.contains_key(index));
+        for (index, session) in stable_sessions.iter().filter(|_| must_publish) {
+            if !has_received(index) && is_subscribed(session, connection, will) {
+                report_violation(&mut result, session, connection, will, 0);
+            }
+        }
+    }
+    result
+}
+
+/// Counts deliveries by will ID and session index.
+fn count_deliveries(history: &IndexedHistory) -> BTreeMap<&str, BTreeMap<usize, usize>> {
+    let mut deliveries = BTreeMap::<&str, BTreeMap<usize, usize>>::new();
+    for (index, session) in history.sessions.iter().enumerate() {
+        for (_, received) in session
+            .received
+            .iter()
+            .filter(|(_, received)| !received.retain)
+        {
+            if history
+                .messages
+                .get(&received.id)
+                .is_some_and(|sent| sent.is_will)
+            {
+                let sessions = deliveries.entry(&received.id).or_default();
+                *sessions.entry(index).or_default() += 1;
+            }
+        }
+    }
+    deliveries
+}
+
+/// Whether the connection's will must be published (`true`) or must not be (`false`). Returns
+/// `None` if the client never connected or either outcome is acceptable.
+fn must_publish_will(
+    history: &IndexedHistory,
+    connection_id: u32,
+    connection: &Connection,
+) -> Option<bool> {
+    let connected_at = connection.connected_at?;
+    let is_disrupted = |window| history.is_disrupted(&[&connection.node], window, FAULT_GRACE);
+    match connection.closed {
+        None => Some(false),
+        Some((closed_at, CloseReason::Disconnected)) => {
+            let is_certain = !is_disrupted(closed_at..closed_at + FAULT_GRACE)
+                && !reconnects_elsewhere(history, connection_id, connection, closed_at);
+            is_certain.then_some(false)
+        }
+        Some((closed_at, CloseReason::Aborted)) => {
+            (!is_disrupted(connected_at..closed_at + FAULT_GRACE)).then_some(true)
+        }
+        // The node may have crashed, or may have closed the connection and published the will.
+        Some((_, CloseReason::Lost)) => None,
+    }
+}
+
+/// Whether the client reconnected to another node, which may not have known of the DISCONNECT yet.
+fn reconnects_elsewhere(
+    history: &IndexedHistory,
+    connection_id: u32,
+    connection: &Connection,
+    disconnected_at: Micros,
+) -> bool {
+    let later = history
+        .connections
+        .range(connection_id + 1..)
+        .map(|(_, later)| later);
+    let mut within_grace =
+        later.take_while(|later| later.connect_sent_at <= disconnected_at + FAULT_GRACE);
+    within_grace.any(|later| later.client == connection.client && later.node != connection.node)
+}
+
+/// Whether the session had a single connection, which stayed open until the end.
+fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
+    let [connection_id] = session.connections[..] else {
+        return false;
+    };
+    let connection = history.connections.get(&connection_id);
+    session.ended_at.is_none() && connection.is_some_and(|connection| connection.closed.is_none())
+}
+
+/// Whether `session` subscribed to the will's topic before the will was due, and never
+/// unsubscribed.
+fn is_subscribed(session: &Session, will_owner: &Connection, will: &SentMessage) -> bool {
+    let due_at = will_owner
+        .closed
+        .map_or(Micros::MAX, |(closed_at, _)| closed_at);
+    session.subscriptions.iter().any(|subscription| {
+        subscription.until.is_none()
+            && subscription.since <= due_at
+            && subscription.group().is_none()
+            && subscription.matches(&will.message.topic)
+    })
+}
+
+fn report_violation(
+    result: &mut CheckResult,
+    session: &Session,
+    will_owner: &Connection,
+    will: &SentMessage,
+    count: usize,
+) {
+    let (at, event) = match will_owner.closed {
+        Some((at, CloseReason::Disconnected)) => (at, "sent DISCONNECT"),
+        Some((at, _)) => (at, "lost its connection without DISCONNECT"),
+        None => (will.sent_at, "is still on the connection it opened"),
+    };
+    result.add_violation(
+        will.sent_at..at,
+        &[&will.message.id, &will_owner.client, &session.client],
+        format!(
+            "{} {event} at {}, and {} on {} received its will {} {count} times.",
+            will_owner.client,
+            format_seconds(at),
+            session.client,
+            session.node,
+            will.message.id
+        ),
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::script::Script;
+
+    #[test]
+    fn missing_duplicate_or_unexpected_will_is_a_violation() {
+        let script = || {
+            Script::new()
+                .connect(1, "subscriber", "rep1")
+                .subscribe(1, "w/#", 1)
+                .connect_with_will(2, "device", "rep2", "w1", "w/device")
+        };
+        let finish = |script: Script| script.finish().to_history();
+        for (history, expected) in [
+            (finish(script().abort(2).receive(1, "w1")), 0),
+            (finish(script().abort(2)), 1),
+            (
+                finish(script().abort(2).receive(1, "w1").receive(1, "w1")),
+                1,
+            ),
+            (finish(script().disconnect(2)), 0),
+            (finish(script().disconnect(2).receive(1, "w1")), 1),
+            (
+                finish(
+                    script()
+                        .disconnect(2)
+                        .connect(3, "device", "rep2")
+                        .receive(1, "w1"),
+                ),
+                1,
+            ),
+            (
+                finish(
+                    script()
+                        .disconnect(2)
+                        .connect(3, "device", "rep1")
+                        .receive(1, "w1"),
+                ),
+                0,
+            ),
+            (finish(script().receive(1, "w1")), 1),
+        ] {
+            let result = check(&history);
+            assert_eq!(result.violations.len(), expected, "{result:?}");
+        }
+    }
+}

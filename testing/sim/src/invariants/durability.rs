@@ -1,0 +1,85 @@
+//! Invariant: no acknowledged operation is lost. Each appears in the log at its acknowledged
+//! revision, and every node ends at or beyond that revision with values that the acknowledged
+//! operations allow.
+
+use super::{FinalState, Invariant, RunRecord};
+use crate::checkers::replay::Replay;
+use crate::history::{Action, Object, Operation, Response};
+use crate::journal::Journal;
+use quorate_checkers::linearizable::claims::Ownership;
+
+#[derive(Debug)]
+pub(super) struct Durability;
+
+impl Invariant for Durability {
+    fn name(&self) -> &'static str {
+        "durability"
+    }
+
+    fn check_final(&mut self, record: &RunRecord<'_>) -> Result<(), String> {
+        let mut max_acknowledged = 0;
+        for operation in record.history.operations() {
+            let Some((_, revision, response)) = operation.acknowledged() else {
+                continue;
+            };
+            max_acknowledged = max_acknowledged.max(revision);
+            if !is_in_journal(record.journal, operation, revision, response) {
+                return Err(format!("{operation:?} is missing from revision {revision}"));
+            }
+        }
+        // A failure to catch up is reported by the liveness invariant instead.
+        if record.recovery.is_none() {
+            return Ok(());
+        }
+        let lagging = record
+            .final_states
+            .iter()
+            .find(|state| state.revision < max_acknowledged);
+        if let Some(state) = lagging {
+            return Err(format!(
+                "revision {max_acknowledged} was acknowledged, but node {} ended at revision {}",
+                state.node, state.revision
+            ));
+        }
+        let replay = Replay::new(record.history, record.journal);
+        let mut final_states = record.final_states.iter();
+        final_states.try_for_each(|state| check_final_values(&replay, state))
+    }
+}
+
+fn check_final_values(replay: &Replay<'_>, state: &FinalState) -> Result<(), String> {
+    for (object, value) in &state.values {
+        if !replay.allows(*object, *value) {
+            return Err(format!(
+                "node {} ended with {value:?} for {object:?}, \
+                 but the acknowledged operations give {:?}",
+                state.node,
+                replay.acknowledged_values(*object)
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn is_in_journal(
+    journal: &Journal,
+    operation: &Operation,
+    revision: u64,
+    response: Response,
+) -> bool {
+    match (operation.action, response) {
+        // Only writes of unique values are checked: others may be no-ops that record no change.
+        (Action::Write(object @ (Object::Setting(_) | Object::Retained(_)), Some(value)), _) => {
+            journal.was_set_at(object, Some(value), revision)
+        }
+        (Action::Claim { client, .. }, Response::Claimed(epoch)) => {
+            epoch == revision
+                && journal.owner_at(client, revision)
+                    == Some(Ownership {
+                        owner: operation.process,
+                        epoch,
+                    })
+        }
+        _ => true,
+    }
+}

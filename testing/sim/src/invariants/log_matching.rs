@@ -1,0 +1,57 @@
+//! Invariant: all nodes that applied a revision applied the same entries up to it, and after
+//! recovery the logs on their disks are byte-identical wherever they overlap.
+
+use std::collections::BTreeMap;
+
+use super::{Invariant, RunRecord};
+use crate::event::{Event, Observation};
+
+#[derive(Debug, Default)]
+pub(super) struct LogMatching {
+    /// By revision: the hash of all entries up to it, and the node that reported it first.
+    chain_hashes: BTreeMap<u64, (u128, u64)>,
+}
+
+impl Invariant for LogMatching {
+    fn name(&self) -> &'static str {
+        "log matching"
+    }
+
+    fn observe(&mut self, event: &Event) -> Result<(), String> {
+        let (Observation::Applied(summary) | Observation::Restored(summary)) = &event.observation
+        else {
+            return Ok(());
+        };
+        let (expected, first_node) = *self
+            .chain_hashes
+            .entry(summary.revision)
+            .or_insert((summary.chain_hash, event.node));
+        if expected == summary.chain_hash {
+            Ok(())
+        } else {
+            Err(format!(
+                "at revision {} the log hash is {:032x}, but node {first_node} has {expected:032x}",
+                summary.revision, summary.chain_hash
+            ))
+        }
+    }
+    /// Compares the logs on disk. Skipped without recovery, as uncommitted entries may then differ.
+    fn check_final(&mut self, record: &RunRecord<'_>) -> Result<(), String> {
+        let mut rows: BTreeMap<&[u8], (&[u8], u64)> = BTreeMap::new();
+        if record.recovery.is_none() {
+            return Ok(());
+        }
+        for state in record.final_states {
+            for (key, value) in &state.log {
+                let (expected, first_node) = *rows.entry(key).or_insert((value, state.node));
+                if expected != value {
+                    return Err(format!(
+                        "nodes {first_node} and {} have different log rows on disk at key {key:02x?}",
+                        state.node
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,50 @@
+//! Bootstrap scenario: new cores must never form two clusters, and must all end up in one.
+
+use quorate_faults::scale;
+use quorate_model::mutant::{ActiveMutant, Mutant};
+use quorate_sim::bootstrap::plan::BootstrapPlan;
+use quorate_sim::bootstrap::run;
+
+const SEEDS: u64 = 10_000;
+
+#[test]
+fn cores_form_exactly_one_cluster_under_faults() {
+    let (mut promises_released, mut crashes, mut slowest_ms) = (0, 0, 0);
+    for seed in 0..scale::rounds(500, SEEDS) {
+        let plan = BootstrapPlan::new(seed);
+        let outcome = run(&plan, ActiveMutant::NONE);
+        assert_eq!(outcome.violation, None, "{plan}");
+        assert_eq!(outcome, run(&plan, ActiveMutant::NONE));
+        promises_released += outcome.promises_released;
+        crashes += outcome.crashes;
+        slowest_ms = slowest_ms.max(outcome.converged_at_ms.unwrap());
+    }
+    if scale::is_full() {
+        assert!(
+            promises_released > 10 && crashes > 10_000,
+            "{promises_released} {crashes}"
+        );
+        assert!(slowest_ms > 30_000, "{slowest_ms}");
+    }
+}
+
+#[test]
+fn each_bootstrap_mutant_forms_two_clusters() {
+    if !ActiveMutant::SUPPORTED {
+        return;
+    }
+    for mutant in [
+        Mutant::PromisesToAll,
+        Mutant::PromiseNotSynced,
+        Mutant::NoSettleDelay,
+        Mutant::ReplicantsCounted,
+    ] {
+        let forms_two_clusters = |seed: &u64| {
+            let violation = run(&BootstrapPlan::new(*seed), ActiveMutant::new(mutant)).violation;
+            violation.is_some_and(|message| message.contains("multiple clusters exist"))
+        };
+        let failing_seed = (0..SEEDS).find(forms_two_clusters);
+        let failing_seed = failing_seed.unwrap_or_else(|| panic!("no seed detects {mutant:?}"));
+        println!("{mutant:?} forms two clusters with seed {failing_seed}");
+    }
+}

@@ -1,0 +1,167 @@
+//! Mutation tests of the full-cluster scenario: each deliberate bug (mutant) must violate one of
+//! the expected invariants, and the same plan must pass without it.
+
+#![cfg(debug_assertions)]
+#![allow(
+    clippy::print_stdout,
+    reason = "prints the seed that detects each mutant"
+)]
+
+use quorate_model::mutant::{ActiveMutant, Mutant};
+use quorate_sim::fault::{Fault, FaultKind};
+use quorate_sim::mesh::feed_lag;
+use quorate_sim::mesh::plan::MeshPlan;
+use quorate_sim::oracle::Violation;
+use quorate_sim::runner;
+
+const SEEDS: std::ops::RangeInclusive<u64> = 1..=40;
+
+/// The invariants that may detect each mutant.
+const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
+    (Mutant::AckBeforePeerAck, &["acked delivery"]),
+    (Mutant::ClaimWithoutCompare, &["single owner"]),
+    (Mutant::FeedOffByOne, &["view consistency"]),
+    (Mutant::NoFencing, &["single owner", "acked delivery"]),
+    (Mutant::ForgetBatches, &["no duplicates"]),
+    (
+        // This mutant also skips the visibility wait for a client that moves from another node.
+        Mutant::SubackAtCommit,
+        &["subscriber delivery", "acked delivery", "single owner"],
+    ),
+    (Mutant::RetainedByClock, &["retained convergence"]),
+    // If a node has no group member left, its copy goes to another node and arrives as a duplicate.
+    (Mutant::SharedPerNode, &["shared delivery", "no duplicates"]),
+    (Mutant::WillTwice, &["will delivery", "no duplicates"]),
+    (Mutant::WillNever, &["will delivery"]),
+    (Mutant::NoLeaseExpiry, &["failure detection"]),
+    (Mutant::AckBeforeLogged, &["acked delivery"]),
+    (Mutant::EarlyCheckpoint, &["acked delivery"]),
+    (Mutant::OmitQos2Receipts, &["no duplicates"]),
+    (
+        Mutant::StaleOwnerWrites,
+        &["route consistency", "acked delivery", "no duplicates"],
+    ),
+    (Mutant::TrimEarly, &["acked delivery"]),
+    (Mutant::NeverTrim, &["log trimming"]),
+    (Mutant::CursorRegression, &["monotonic cursors"]),
+    (Mutant::LateSessionExpiry, &["session expiry"]),
+    // The log mistakes a new message for a duplicate of one with the same ID.
+    (Mutant::ShardByTopic, &["acked delivery"]),
+    (Mutant::NoRedispatch, &["shared delivery"]),
+];
+/// Splits the mutants between two tests, which run in parallel.
+const HALF: usize = EXPECTED_VIOLATIONS.len() / 2;
+
+/// Returns the plan for `seed`, with tailored faults if the mutant needs a rare situation: a long
+/// pause or outage, or a node that dies while partitioned.
+fn plan_for(seed: u64, mutant: Mutant) -> MeshPlan {
+    let mut plan = MeshPlan::new(seed);
+    let replicant = plan.cores + 1 + seed % plan.replicants;
+    let fault = |from_ms, to_ms, kind| Fault {
+        from_ms,
+        to_ms,
+        kind,
+    };
+    match mutant {
+        Mutant::NoFencing => {
+            plan.load_ms = 11_000;
+            plan.faults = vec![fault(2_000, 10_000, FaultKind::Pause(vec![replicant]))];
+        }
+        Mutant::AckBeforePeerAck => {
+            plan.load_ms = 6_000;
+            plan.faults = vec![
+                fault(2_000, 4_000, FaultKind::Isolate(vec![replicant])),
+                fault(3_000, 4_000, FaultKind::Kill(vec![replicant])),
+            ];
+        }
+        // Messages acknowledged while the cores are down are lost when their replicant dies.
+        Mutant::AckBeforeLogged => {
+            plan.load_ms = 6_000;
+            let replicants = plan.cores + 1..=plan.cores + plan.replicants;
+            plan.faults = vec![
+                fault(2_000, 4_000, FaultKind::Kill((1..=plan.cores).collect())),
+                fault(3_000, 4_000, FaultKind::Kill(replicants.collect())),
+            ];
+        }
+        Mutant::OmitQos2Receipts | Mutant::NoRedispatch => {
+            plan.load_ms = 6_000;
+            plan.faults = (1..5)
+                .map(|second| {
+                    fault(
+                        second * 1_000,
+                        second * 1_000 + 500,
+                        FaultKind::Kill(vec![replicant]),
+                    )
+                })
+                .collect();
+        }
+        Mutant::NoLeaseExpiry => {
+            plan.load_ms = 12_000;
+            plan.faults = vec![fault(1_000, 11_000, FaultKind::Kill(vec![replicant]))];
+        }
+        _ => {}
+    }
+    plan
+}
+
+/// Returns the first plan that detects `mutant`, with the violation.
+fn find_violation(mutant: Mutant) -> Option<(MeshPlan, Violation)> {
+    let mut plans = SEEDS.map(|seed| plan_for(seed, mutant));
+    plans.find_map(|plan| {
+        let outcome = runner::run_full_cluster(&plan, ActiveMutant::new(mutant), false);
+        Some((plan, outcome.violation?))
+    })
+}
+
+fn assert_detected((mutant, expected): &(Mutant, &[&str])) {
+    let Some((plan, violation)) = find_violation(*mutant) else {
+        panic!("seeds {SEEDS:?} do not detect {mutant:?}");
+    };
+    println!("{mutant:?}: seed {}: {violation:?}", plan.seed);
+    assert!(
+        expected.contains(&violation.invariant),
+        "not one of {expected:?}"
+    );
+    let control = runner::run_full_cluster(&plan, ActiveMutant::NONE, false);
+    assert_eq!(control.violation, None, "must pass without the mutant");
+}
+
+#[test]
+#[ignore = "takes minutes: run by .ci/full"]
+fn first_half_of_mutants_is_detected() {
+    EXPECTED_VIOLATIONS[..HALF].iter().for_each(assert_detected);
+}
+
+#[test]
+#[ignore = "takes minutes: run by .ci/full"]
+fn second_half_of_mutants_is_detected() {
+    EXPECTED_VIOLATIONS[HALF..].iter().for_each(assert_detected);
+}
+
+/// The tailored plans cover situations that random plans rarely reach.
+#[test]
+#[ignore = "takes minutes: run by .ci/full"]
+fn tailored_plans_pass_without_mutant() {
+    for mutant in [
+        Mutant::NoFencing,
+        Mutant::AckBeforePeerAck,
+        Mutant::NoLeaseExpiry,
+    ] {
+        for seed in SEEDS {
+            let outcome =
+                runner::run_full_cluster(&plan_for(seed, mutant), ActiveMutant::NONE, false);
+            assert_eq!(outcome.violation, None, "seed {seed}, {mutant:?}");
+        }
+    }
+}
+
+/// A replicant that misses a change detects the digest mismatch and recovers from a snapshot.
+#[test]
+#[ignore = "takes minutes: run by .ci/full"]
+fn diverged_replicant_recovers_and_keeps_up() {
+    let mutant = ActiveMutant::new(Mutant::FeedOffByOne);
+    let measured = feed_lag::measure(8, 4_000, mutant).unwrap();
+    assert!(measured.divergences > 0);
+    // Throughput shows recovery, as new changes are proposed only once earlier ones are visible.
+    assert!(measured.changes_per_second > 3_000.0, "{measured:?}");
+}
