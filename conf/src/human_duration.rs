@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 
-/// A non-zero duration in whole milliseconds. It is at most [`MAX_DAYS`] days, so it can be added
+/// A non-zero duration in whole milliseconds. It is at most `MAX_DAYS` days, so it can be added
 /// to any clock without overflow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HumanDuration(Duration);

@@ -101,7 +101,7 @@ fn string_keys_keep_values_that_look_like_other_types() {
         let env = fixture().env("QUORATE_CLUSTER__NAME", input);
         assert_eq!(env.load().unwrap().config.cluster.name.as_str(), expected);
     }
-    let message = "a node name is name@host, like core1@10.0.0.1; the @ is missing";
+    let message = "a node name must be name@host, such as core1@10.0.0.1; the @ is missing";
     assert_eq!(
         fixture().set("node.name=123").problems(),
         [format!("node.name: {message} (--set node.name)")]
@@ -216,7 +216,7 @@ fn invalid_values_are_reported_with_their_origin() {
         [
             "cluster.discovery_strategy: unknown value `manaul` \
              (env QUORATE_CLUSTER__DISCOVERY_STRATEGY); did you mean `manual`?",
-            "cluster.name: a cluster name has 1 to 64 letters, digits, `_`, `-` or `.` \
+            "cluster.name: a cluster name must be 1 to 64 letters, digits, `_`, `-` or `.` \
              (--set cluster.name)",
             "log.format: unknown value `jsno` (env QUORATE_LOG__FORMAT); did you mean `json`?",
             "log.level: unknown level `inof` (--set log.level); did you mean `info`?",
@@ -226,7 +226,7 @@ fn invalid_values_are_reported_with_their_origin() {
              transport.bind); use IP:PORT, such as 0.0.0.0:1883 or [::]:1883",
             "transport.dial.\"a@h\": missing port: expected host:port, such as 10.0.0.1:4370 or \
              [::1]:4370 (FILE:5)",
-            "transport.dial.\"b\": a node name is name@host, like core1@10.0.0.1; \
+            "transport.dial.\"b\": a node name must be name@host, such as core1@10.0.0.1; \
              the @ is missing (FILE:6)",
             "transport.dial.\"c@h\": expected a string, found integer (FILE:7)",
             "transport.dial: expected a table of strings, like \

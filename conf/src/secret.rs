@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-/// `Display`, `Debug` and `Serialize` all write [`REDACTED`]; only [`Secret::reveal`] returns the
+/// `Display`, `Debug` and `Serialize` all write `REDACTED`; only [`Secret::reveal`] returns the
 /// value.
 #[derive(Clone)]
 pub struct Secret(String);

@@ -12,7 +12,7 @@ pub const RECOVERY_ADVICE: &str = "Keep this node stopped; do not delete files f
     with this node's name; if there is no majority, start the other cores first. Only after that \
     succeeds, move the whole data directory aside, start this node and join it again. If this is \
     the only core or no majority can return, keep the directory, which may be the only copy, and \
-    see \"A corrupt store\" in docs/operate.md";
+    see \"A corrupt store\" in docs/guides/replace-a-core.md";
 
 /// A store failure. The node stops on the first one, because a Raft node that is unsure what its
 /// disk holds can violate safety.

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A single [`IoWorker`] performs all writes. It drains the job queue, writes the jobs in order,
-//! syncs once, and only then acknowledges them. [`open`] cleans up after a crash and rejects stores
+//! syncs once, and only then acknowledges them. [`open()`] cleans up after a crash and rejects stores
 //! that are corrupt or in an unknown format.
 //!
 //! # Modules

@@ -265,7 +265,7 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
             .await?)
     }
 
-    /// Takes effect for readers at once, and on disk later; see [`Job::Purge`].
+    /// Takes effect for readers at once, and on disk later; see `Job::Purge`.
     async fn purge(&mut self, up_to: LogId<u64>) -> Result<(), StorageError<u64>> {
         {
             let mut view = self.shared.lock();

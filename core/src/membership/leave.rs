@@ -41,7 +41,7 @@ pub enum LeaveError {
     NotAllowed(String),
     #[error("there is no node {0} in the cluster")]
     UnknownNode(NodeName),
-    #[error("the cluster cannot commit the change right now: {0}")]
+    #[error("the cluster is unavailable: {0}")]
     Unavailable(String),
     /// The removal is committed but timed out here. The leader will complete it.
     #[error(

@@ -98,7 +98,7 @@ impl fmt::Display for EventKind {
             Self::Removed { name, .. } => write!(f, "{name} was removed"),
             Self::VotersChanged { voters } => {
                 let voters: Vec<String> = voters.iter().map(NodeId::to_string).collect();
-                write!(f, "the voters are now {}", voters.join(", "))
+                write!(f, "voters changed to {}", voters.join(", "))
             }
             Self::TokenCreated { id, role } => write!(f, "token {id} was created for role {role}"),
             Self::TokenRevoked { id } => write!(f, "token {id} was revoked"),
@@ -175,7 +175,7 @@ mod tests {
                 EventKind::VotersChanged {
                     voters: vec![NodeId::new(1), node],
                 },
-                "the voters are now 0000000000000001, 0000000000000002",
+                "voters changed to 0000000000000001, 0000000000000002",
             ),
             (
                 EventKind::TokenCreated {

@@ -1,5 +1,5 @@
 //! Tests clusters whose node certificates come from the operator's own CA (`transport.cert`,
-//! `transport.key` and `transport.ca`) instead of the built-in one. See docs/operate.md.
+//! `transport.key` and `transport.ca`) instead of the built-in one. See docs/guides/certificates.md.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

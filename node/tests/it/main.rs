@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
 mod abuse;
+mod book;
 mod bootstrap;
 mod ca_rotation;
 #[path = "../../../broker/tests/it/support/client.rs"]

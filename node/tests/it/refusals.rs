@@ -254,9 +254,12 @@ fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
     for join_thread in [first_join, second_join] {
         let output = join_thread.join().unwrap();
         assert_eq!(output.code, 0, "{output:?}");
-        // Either error may follow this prefix, depending on which one the command saw.
-        let expected_progress = "requesting admission: 127.0.0.1:";
-        assert!(output.stdout.contains(expected_progress), "{output:?}");
+        // The command may have seen either error; both name the core that was tried.
+        let is_reported = output
+            .stdout
+            .lines()
+            .any(|line| line.starts_with("requesting admission: ") && line.contains("127.0.0.1:"));
+        assert!(is_reported, "{output:?}");
     }
     cluster.nodes.push(node);
     cluster.wait_healthy();

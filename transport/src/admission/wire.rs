@@ -86,7 +86,7 @@ pub enum AdmissionRefusal {
     WrongCookie,
     #[error("{0}")]
     Rejected(Rejection),
-    #[error("the cluster is temporarily unavailable: {detail}")]
+    #[error("the cluster is unavailable: {detail}")]
     Unavailable { detail: String },
     #[error("the request is malformed: {detail}")]
     Malformed { detail: String },

@@ -85,7 +85,7 @@ pub enum Refusal {
         latest: Incarnation,
     },
     #[error(
-        "node {node} was removed from the cluster; to add it again, run \
+        "node {node} was removed from the cluster; if it is a core, add it again by running \
         `quorate node join --core NAME@HOST` on it"
     )]
     Removed { node: NodeId },

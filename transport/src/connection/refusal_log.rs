@@ -69,10 +69,10 @@ impl RefusalLog {
         self.count.fetch_add(1, Ordering::Relaxed);
         let (level, suppressed) = self.throttle(from, detail);
         match level {
-            LogLevel::Debug => tracing::debug!(from, detail, "{kind} refused"),
-            LogLevel::Info => tracing::info!(from, detail, suppressed, "{kind} refused"),
+            LogLevel::Debug => tracing::debug!(from, detail, "peer {kind} rejected"),
+            LogLevel::Info => tracing::info!(from, detail, suppressed, "peer {kind} rejected"),
             LogLevel::Warning => {
-                tracing::warn!(from, detail, suppressed, "{kind} refused repeatedly");
+                tracing::warn!(from, detail, suppressed, "peer {kind} rejected repeatedly");
             }
         }
     }

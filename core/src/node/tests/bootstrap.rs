@@ -315,7 +315,7 @@ async fn bootstrap_ignores_foreign_cores_and_waits_for_unreachable_ones() {
             .probes
             .iter()
             .filter_map(|(_, result)| result.as_ref().err());
-        errors.any(|error| error.to_string().contains("of the cluster others"))
+        errors.any(|error| error.to_string().contains("belongs to cluster others"))
             && status
                 .waiting_for
                 .is_some_and(|reason| reason.contains(&unreachable_address))

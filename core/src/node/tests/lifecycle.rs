@@ -70,7 +70,7 @@ async fn node_removed_while_joining_reports_it_and_cannot_reuse_its_token() {
     // A core token is single-use, even after the node that used it was removed.
     node.join(join_options(&seed, token)).await.unwrap();
     let error = wait_for_outcome(&node).await.unwrap_err().to_string();
-    assert!(error.contains("works once"), "{error}");
+    assert!(error.contains("single-use"), "{error}");
     assert_eq!(node.phase(), Phase::Removed);
     node.shutdown().await;
     member.shutdown().await;

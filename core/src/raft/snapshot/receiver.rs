@@ -357,7 +357,7 @@ mod tests {
         for (chunks, expected_error) in [
             (newer_version, "version"),
             (other_revision, "revision differs"),
-            (duplicate_header, "does not belong there"),
+            (duplicate_header, "is out of order"),
             (truncated, "ends before its last chunk"),
         ] {
             let refusal = receive(&chunks).unwrap_err();

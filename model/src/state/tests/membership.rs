@@ -307,9 +307,9 @@ fn unchanged_voter_set_records_no_event() {
     cluster.record_voters(&[1, 2]);
     cluster.record_voters(&[2]);
     let expected = [
-        "the voters are now 0000000000000001",
-        "the voters are now 0000000000000001, 0000000000000002",
-        "the voters are now 0000000000000002",
+        "voters changed to 0000000000000001",
+        "voters changed to 0000000000000001, 0000000000000002",
+        "voters changed to 0000000000000002",
     ];
     assert_eq!(cluster.event_log(), expected);
 }

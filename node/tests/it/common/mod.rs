@@ -37,6 +37,7 @@ pub(crate) fn quorate(arguments: &[&str]) -> Command {
         "QUORATE_ADMIN",
         "QUORATE_TOKEN",
         "QUORATE_NODE__DATA_DIR",
+        "QUORATE_WRITE_GOLDEN",
         "NO_COLOR",
     ] {
         command.env_remove(name);
