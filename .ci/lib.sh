@@ -103,7 +103,7 @@ step() {
     124) result="FAILED: timed out after $limit" ;;
     *) result="FAILED: exit $status" ;;
     esac
-    printf '%-18s %7s  %s\n' "$name" $((SECONDS - start)) "$result" >>"$logs/summary"
+    printf '%-23s %7s  %s\n' "$name" $((SECONDS - start)) "$result" >>"$logs/summary"
     echo "<== $name: $result, $((SECONDS - start))s"
 }
 
@@ -154,8 +154,8 @@ main() {
     logs=$(mktemp -d)
     trap clean_up EXIT
     schedule
-    printf '\n%-18s %7s  %s\n' STEP SECONDS RESULT
+    printf '\n%-23s %7s  %s\n' STEP SECONDS RESULT
     cat "$logs/summary"
-    printf '%-18s %7s\n' total "$SECONDS"
+    printf '%-23s %7s\n' total "$SECONDS"
     ! grep --quiet FAILED "$logs/summary"
 }

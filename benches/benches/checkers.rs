@@ -1,5 +1,6 @@
-//! Benchmarks the fault-injection harness's history checkers: parses a synthetic history of 100,000
-//! operations on one topic and checks every property. Parsing alone is the baseline.
+//! Benchmarks the consistency checkers of the fault-injection harness: parses a synthetic history
+//! (a record of client operations and their results) of 100,000 operations on one topic and checks
+//! every property. Parsing alone is the baseline.
 //!
 //! `cargo bench -p quorate-benches --bench checkers`
 
@@ -81,6 +82,7 @@ fn generate_history() -> Vec<u8> {
             },
         );
     }
+    // An operation ID that the main loop below never uses.
     let subscribe_operation = OPERATIONS * 2;
     let action = Action::Subscribe {
         connection: 0,

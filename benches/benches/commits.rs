@@ -13,7 +13,7 @@ mod callers;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use callers::{BenchCore, operation, run_callers, start_cores};
+use callers::{BenchCore, caller_command, run_callers, start_cores};
 use criterion::{BenchmarkId, Criterion, Throughput};
 use quorate_core::Role;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
@@ -22,7 +22,7 @@ use quorate_model::state::command::{Batch, Request};
 use quorate_raft_store::{Engine, SledEngine, Tree, Write};
 
 const LATENCY_SAMPLES: usize = 2_000;
-fn percentile_us(sorted: &[Duration], percent: usize) -> Duration {
+fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     sorted[(sorted.len() - 1) * percent / 100]
 }
 
@@ -36,7 +36,7 @@ fn single_command_entry() -> Vec<u8> {
                 incarnation: Incarnation::new(1),
             },
             sequence: Sequence::new(1),
-            commands: vec![operation(0, 0)],
+            commands: vec![caller_command(0, 0)],
         }],
     })
 }
@@ -88,23 +88,23 @@ async fn compare_commit_latency(cores: &[BenchCore], baseline: &mut Baseline) {
         latencies[0].push(start.elapsed());
         for (core, latencies) in [leader, follower].into_iter().zip(&mut latencies[1..]) {
             let start = Instant::now();
-            core.propose(operation(0, index)).await.unwrap();
+            core.propose(caller_command(0, index)).await.unwrap();
             latencies.push(start.elapsed());
         }
     }
     latencies.iter_mut().for_each(|latencies| latencies.sort());
     let bytes = baseline.value.len();
-    let baseline_p50 = percentile_us(&latencies[0], 50);
+    let baseline_p50 = percentile(&latencies[0], 50);
     let names = [
         "one durable write",
         "single caller at the leader",
         "single caller at a follower",
     ];
     for (name, latencies) in names.into_iter().zip(&latencies) {
-        let p50 = percentile_us(latencies, 50);
+        let p50 = percentile(latencies, 50);
         println!(
             "{name} ({bytes} B): p50 {p50:?}, p99 {:?}, {:.2} durable writes",
-            percentile_us(latencies, 99),
+            percentile(latencies, 99),
             p50.as_secs_f64() / baseline_p50.as_secs_f64(),
         );
     }

@@ -1,5 +1,6 @@
 //! Measures the memory that offline persistent sessions take in the replicated cluster state, each
-//! with five unique subscriptions, and the time to scan them all for the oldest message log cursor.
+//! with five unique subscriptions, and the time to scan them all for the oldest cursor. A cursor is
+//! a session's read position in one shard of the replicated message log.
 //!
 //! `cargo bench -p quorate-benches --bench persistent_sessions`
 
@@ -66,6 +67,7 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
         client: client.clone(),
         request,
     }]);
+    // Later commands must name the session's epoch: the revision (Raft index) of the claim above.
     let epoch = Epoch::new(fixture.state().revision());
     let subscriptions = (0..SUBSCRIPTIONS_PER_SESSION).map(|topic| Command::Subscribe {
         client: client.clone(),

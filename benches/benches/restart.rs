@@ -1,5 +1,6 @@
-//! Measures how long a core (Raft member) with a million routes takes to restart from its snapshot
-//! and log. The baseline restores the same state from a single file.
+//! Measures how long a core (Raft member) takes to restart from its snapshot and log when it holds
+//! a million routes (topic filters with a subscribing node). The baseline restores the same state
+//! from a single file.
 //!
 //! `cargo bench -p quorate-benches --bench restart`
 
@@ -56,6 +57,7 @@ async fn run() {
     );
 }
 
+/// Starts the core on the data in `directory`. `incarnation` must increase with every start.
 async fn start_core(directory: &Path, incarnation: u64) -> Core {
     let engine = Arc::new(SledEngine::open(&directory.join("raft")).unwrap());
     let config = CoreConfig::new(NODE, Incarnation::new(incarnation), 0);

@@ -64,6 +64,7 @@ async fn count_frames(mut stream: OneWayReceiver, count_tx: mpsc::Sender<usize>)
     count_tx.send(total).await.unwrap();
 }
 
+/// Starts a transport on loopback. Returns it with its peer directory and its address.
 fn start_node(
     id: u64,
     ca: &CertificateAuthority,
@@ -273,6 +274,7 @@ fn cpu_seconds() -> f64 {
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let (_, fields) = stat.rsplit_once(')').unwrap();
+    // After the process name, `utime` and `stime` are the 12th and 13th fields.
     let ticks = fields.split_whitespace().skip(11).take(2);
     ticks
         .map(|field| field.parse::<f64>().unwrap())
@@ -280,7 +282,7 @@ fn cpu_seconds() -> f64 {
         / TICKS_PER_SECOND
 }
 
-fn percentile_us(times: &mut [Duration], quantile: f64) -> f64 {
+fn percentile(times: &mut [Duration], quantile: f64) -> f64 {
     times.sort_unstable();
     let index = ((times.len() - 1) as f64 * quantile) as usize;
     times[index].as_secs_f64() * 1e6
@@ -302,7 +304,7 @@ async fn compare_pings(clients: &mut Clients) {
         tcp.push(start.elapsed());
     }
     for (label, pings) in [("QUIC", &mut quic), ("TCP", &mut tcp)] {
-        let (p50, p99) = (percentile_us(pings, 0.5), percentile_us(pings, 0.99));
+        let (p50, p99) = (percentile(pings, 0.5), percentile(pings, 0.99));
         println!("{label} ping of {MESSAGE_BYTES} bytes: p50 {p50:.0} µs, p99 {p99:.0} µs");
     }
 }

@@ -1,5 +1,6 @@
-//! Measures how long `apply` stalls while another thread serialises a snapshot of a million routes.
-//! The baseline is a stop-the-world copy of the table. Also reports snapshot size and restore time.
+//! Measures how long applying Raft entries stalls while another thread serialises a snapshot of a
+//! million routes (topic filters with a subscribing node). The baseline is a stop-the-world copy of
+//! the route table. Also reports snapshot size and restore time.
 //!
 //! `cargo bench -p quorate-benches --bench snapshot`
 

@@ -97,13 +97,13 @@ impl Broker {
         );
         let shared = Arc::new(shared);
         let now = shared.clock.now();
-        let mut listeners = Vec::new();
+        let mut tcp_listeners = Vec::new();
         let mut udp_sockets = Vec::new();
         for (listener_index, socket) in sockets {
             let rate = shared.listeners[listener_index].config.max_connect_rate;
             match socket {
                 BoundSocket::Tcp(socket) => {
-                    listeners.push(ListenerSocket::new(socket, listener_index, rate, now));
+                    tcp_listeners.push(ListenerSocket::new(socket, listener_index, rate, now));
                 }
                 BoundSocket::Udp(socket) => udp_sockets.push((listener_index, socket)),
             }
@@ -111,15 +111,20 @@ impl Broker {
         let mut reactors = Vec::new();
         for (index, poll) in polls.into_iter().enumerate() {
             // The first reactor accepts TCP connections on behalf of all.
-            let listeners = std::mem::take(&mut listeners);
-            let reactor = ReactorNumber::new(index);
-            reactors.push(Reactor::new(reactor, poll, Arc::clone(&shared), listeners)?);
+            let listeners = std::mem::take(&mut tcp_listeners);
+            let reactor_number = ReactorNumber::new(index);
+            reactors.push(Reactor::new(
+                reactor_number,
+                poll,
+                Arc::clone(&shared),
+                listeners,
+            )?);
         }
         let metrics = &shared.metrics;
         metrics.reactors.store(reactors.len(), Ordering::Relaxed);
-        let mut quic = Vec::new();
+        let mut quic_listeners = Vec::new();
         for (listener_index, socket) in udp_sockets {
-            quic.push((
+            quic_listeners.push((
                 listener_index,
                 QuicListener::start(socket, &shared, listener_index)?,
             ));
@@ -135,7 +140,7 @@ impl Broker {
             shared,
             reactor_threads,
             password_thread,
-            quic_listeners: quic,
+            quic_listeners,
             addresses,
         })
     }
@@ -211,12 +216,12 @@ impl Broker {
         self.shared.flush_proposals();
         self.shared.flush_messages();
         // Signal all QUIC listeners before joining any, so that they shut down in parallel.
-        let quic: Vec<_> = self
+        let quic_threads: Vec<_> = self
             .quic_listeners
             .into_iter()
             .map(|(_, quic)| quic.shutdown())
             .collect();
-        for thread in quic {
+        for thread in quic_threads {
             result = result.and(join(thread));
         }
         self.shared.authenticator.close();

@@ -26,8 +26,8 @@ pub struct BrokerConfig {
     /// The cluster-wide limit on retained messages.
     pub retained_quota: RetainedQuota,
     pub shared_strategy: SharedStrategy,
-    /// Whether QoS 0 messages for persistent sessions are also stored in the message log. Must be
-    /// the same on all nodes.
+    /// Whether QoS 0 messages for persistent sessions are also stored in the replicated message
+    /// log. Must be the same on all nodes.
     pub keep_qos_0: bool,
     /// The number of reactor (event loop) threads that serve clients.
     pub threads: usize,

@@ -1,6 +1,7 @@
 //! The broker's interface to the cluster: proposing commands, reading the replicated state and
-//! accessing the message log. It is implemented both for cores (Raft members) and for replicants
-//! (nodes that only replicate the state).
+//! accessing the message log, the sharded log that stores messages for persistent sessions. It is
+//! implemented both for cores (Raft members) and for replicants (nodes that only replicate the
+//! state). A *revision* is the index of an entry in the cluster state's Raft log.
 
 use quorate_model::ids::Revision;
 use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
@@ -16,8 +17,8 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// There is no timeout: without a quorum, the call stays pending.
     fn propose(&self, commands: Vec<Command>, done: ProposalCallback);
 
-    /// Calls `read` with this node's view of the cluster state. A lock is held meanwhile, so `read`
-    /// must be quick.
+    /// Calls `read` with the view, this node's local copy of the cluster state. A lock is held
+    /// meanwhile, so `read` must be quick.
     fn view(&self, read: &mut dyn FnMut(&ClusterView));
 
     /// Calls `done`, from any thread, with `true` once every node that serves clients has applied
@@ -82,8 +83,8 @@ pub struct Committed {
 
 /// A request failed with an unknown outcome: its commands may or may not have been committed.
 ///
-/// This happens when the node has not joined the cluster yet or its incarnation has ended. It also
-/// happens for an oversized proposal, which the broker never sends.
+/// This happens when the node has not joined the cluster yet, or must rejoin because its lease
+/// expired. It also happens for an oversized proposal, which the broker never sends.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("cluster request failed: {reason}")]
 pub struct Unavailable {

@@ -27,9 +27,9 @@ pub(crate) enum Timer {
     ResumeMerge(SessionKey, u32),
     /// Resumes reading from a connection that exceeded its rate limit.
     RateLimit(ConnectionKey),
-    /// A connection whose client has gone while packets were still queued.
+    /// Ends the wait for a disconnected client's queued packets to be processed.
     DeferredClose(ConnectionKey),
-    /// A connection whose socket has failed and whose remaining input is still being read.
+    /// Aborts a connection whose socket has failed, if its remaining input is still being read.
     FailedSocket(ConnectionKey),
     /// Resumes accepting on a listener that exceeded its connection rate. Holds the listener's
     /// index in this reactor.

@@ -66,14 +66,14 @@ impl Listener {
         self.tls.as_ref()
     }
 
-    /// Returns whether the reactor has to handle TLS itself. QUIC has TLS built in and hands the
-    /// reactor plaintext.
+    /// Returns whether the broker's event loop has to handle TLS itself. QUIC has TLS built in and
+    /// passes on plaintext.
     pub(crate) fn needs_tls_handshake(&self) -> bool {
         self.tls.is_some() && !self.config.transport.is_quic()
     }
 
     /// Returns the protocol layers and rate limits for a new connection.
-    pub(crate) fn layers_plan(&self, now: MonotonicTime) -> LayersBuilder {
+    pub(crate) fn layers_builder(&self, now: MonotonicTime) -> LayersBuilder {
         let config = &self.config;
         let tls = self.tls.as_ref().filter(|_| self.needs_tls_handshake());
         LayersBuilder {

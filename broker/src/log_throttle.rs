@@ -21,8 +21,8 @@ impl LogThrottle {
         }
         let next_allowed = now.plus_millis(INTERVAL_MS).millis();
         let (success, failure) = (Ordering::Relaxed, Ordering::Relaxed);
-        let deadline = &self.not_before;
-        deadline
+        let shared_not_before = &self.not_before;
+        shared_not_before
             .compare_exchange(not_before, next_allowed, success, failure)
             .is_ok()
     }

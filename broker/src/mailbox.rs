@@ -3,6 +3,9 @@
 //!
 //! A push never blocks or fails. Instead, the mailbox reports when it is congested, and senders of
 //! messages pause until the reactor has drained it.
+//!
+//! In the events, an `epoch` identifies one node's period of owning a client ID, and "the log" is
+//! the sharded message log that stores messages for persistent sessions.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -59,11 +62,11 @@ pub(crate) enum ReactorEvent {
         waiters: Vec<LogWaiter>,
         is_written: bool,
     },
-    /// The request for a log shard's end offset has completed.
+    /// The end offset of a log shard has been fetched; clients that waited for it can proceed.
     LogEndKnown,
-    /// New messages from a log shard, for the sessions that are tailing it.
+    /// New messages from a log shard, for the sessions that are up to date with it.
     TailBatch(Arc<TailBatch>),
-    /// The response to a catch-up read; `None` if the read failed.
+    /// The response to a log read for sessions that lag behind; `None` if the read failed.
     CatchUp {
         shard: u8,
         response: Option<MessageBatch>,
@@ -102,6 +105,7 @@ pub(crate) enum ReactorEvent {
     /// An admin request for the state of a client.
     Describe {
         client: ClientId,
+        /// Whether to include the client's topic filters.
         detailed: bool,
         /// Has capacity for the report, so sending never blocks.
         reply: mpsc::Sender<ClientReport>,
@@ -150,6 +154,7 @@ pub(crate) struct AcceptedSocket {
     pub(crate) listener_index: usize,
     pub(crate) socket: Socket,
     pub(crate) peer: SocketAddr,
+    /// When to close the socket if CONNECT has not completed.
     pub(crate) connect_deadline: MonotonicTime,
 }
 

@@ -13,6 +13,7 @@ pub struct Metrics {
     pub sessions: AtomicUsize,
     /// The broker is shutting down: it refuses new clients and disconnects the existing ones.
     pub is_draining: AtomicBool,
+    /// Reactor (event loop) threads that are still running.
     pub(crate) reactors: AtomicUsize,
     /// Clients that failed authentication.
     pub unauthenticated: AtomicU64,
@@ -27,14 +28,14 @@ pub struct Metrics {
     pub received: AtomicU64,
     /// Messages forwarded to other nodes, counted once per destination.
     pub forwarded: AtomicU64,
-    /// Nodes that are currently reachable only by relaying through a core node.
+    /// Nodes that are currently reachable only by relaying through a core node (Raft member).
     pub relayed_peers: AtomicUsize,
     /// Frames from other nodes that violated the forwarding protocol.
     pub rejected_frames: AtomicU64,
     /// QoS 0 messages dropped because the destination node was unreachable or its queue was full.
     pub not_forwarded: AtomicU64,
-    /// Proposals that were acknowledged to clients before all nodes had applied them, because the
-    /// wait timed out.
+    /// Changes, such as subscriptions, that were acknowledged to clients before all nodes had
+    /// applied them, because the wait timed out.
     pub visibility_timeouts: AtomicU64,
 }
 

@@ -1,5 +1,5 @@
-//! Tracks retained messages that this node has received but that its cluster view does not show
-//! yet.
+//! Tracks retained messages that this node has received but that its view (its local copy of the
+//! cluster state) does not show yet.
 //!
 //! A retained message reaches a node twice: forwarded directly by the publisher's node, and
 //! replicated through the cluster state into the node's view. In between, the view still holds the
@@ -54,7 +54,7 @@ struct PendingMessage {
     seq: u64,
     /// `None` for an empty payload, which deletes the retained message.
     payload_hash: Option<u64>,
-    /// The revision of the topic's retained message in the view when this one arrived.
+    /// The revision (Raft index) of the topic's retained message in the view when this one arrived.
     prev_revision: Option<Revision>,
     deadline: MonotonicTime,
 }
@@ -87,6 +87,7 @@ impl PendingRetained {
             fits_quota = view.retained_count() < quota.messages as usize && bytes < quota.bytes;
         });
         let view_entry = read_view_entry(&topic, control);
+        // Called only to remove resolved messages.
         self.oldest_pending_seq(control, now);
         let mut index = self.lock();
         let previous = index.by_topic.get(&topic);

@@ -2,7 +2,9 @@
 //! its messages from the sharded message log.
 //!
 //! It tracks how far the session has read each shard, what has been checkpointed (committed to the
-//! cluster state), and which messages a previous node may already have sent to the client.
+//! cluster state), and which messages a previous node may already have sent to the client. The
+//! *tail* is a shard's newest messages, which each reactor (broker thread) dispatches to its
+//! up-to-date sessions.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +18,8 @@ use quorate_mqtt::session::{AckToken, LogPosition};
 use crate::proposals::Continuation;
 use crate::resume_merge::ResumeMerge;
 
-/// The assumed maximum difference between the clocks of two core nodes, which timestamp the log.
+/// The assumed maximum difference between the clocks of two core nodes (Raft members), which
+/// timestamp the log.
 const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 
 #[derive(Debug)]
@@ -32,8 +35,8 @@ pub(crate) struct PersistentSession {
     checkpointed_sent: Vec<Offset>,
     /// No previous node has sent the client a message published after this time.
     last_served_at: Timestamp,
-    /// Packet IDs of the client's QoS 2 publishes that may be in the log and have not been released
-    /// there.
+    /// Packet IDs of the client's QoS 2 publishes that may be in the log, where they stay reserved
+    /// for deduplication until the client's PUBREL releases them.
     pub(crate) unreleased: BTreeSet<PacketId>,
     /// Present after a reconnect, while offline messages from several shards are collected to be
     /// sorted.
@@ -45,8 +48,8 @@ pub(crate) struct PersistentSession {
     /// The checkpoint most recently sent to the cluster.
     pub(crate) last_checkpoint: SessionCheckpoint,
     pub(crate) last_checkpoint_seq: u32,
-    /// Commands held back while the client ID is being claimed again, because they must carry the
-    /// new ownership epoch.
+    /// Commands held back while this node claims ownership of the client ID again, because they
+    /// must carry the new claim's epoch (its fencing token).
     pub(crate) deferred_commands: Vec<(Command, Continuation)>,
     /// PUBCOMPs that wait for a checkpoint to commit.
     pub(crate) pending_pubcomps: Vec<PendingPubcomp>,

@@ -2,6 +2,10 @@
 //!
 //! Only a few proposals are in flight at a time. Commands queued in the meantime are batched into
 //! the next proposal, in order of arrival. When the queue is full, clients are paused.
+//!
+//! A *claim* makes this node the owner of a client ID. A *route* tells the cluster where to send
+//! messages that match a filter. A *resync* registers all claims and routes again, for example
+//! after the node has rejoined.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -32,12 +36,13 @@ use crate::session_table::SessionKey;
 /// enough that commands accumulate into batches.
 const MAX_IN_FLIGHT: usize = 2;
 /// The limits of one proposal, unless a single command is larger. They are below the request limits
-/// of the core nodes.
+/// of the cores (Raft members).
 const MAX_COMMANDS: usize = 8_192;
 const MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Once this much is queued, the broker stops reading packets that could add commands.
 const QUEUE_FULL_COMMANDS: usize = 2 * MAX_COMMANDS;
 const QUEUE_FULL_BYTES: usize = 2 * MAX_BYTES;
+/// Once this much is queued, retained publishes are refused.
 const QUEUE_HARD_LIMIT_BYTES: usize = 256 * 1024 * 1024;
 
 /// Charged against `MAX_BYTES` for each persistent subscription that a command adds or deletes,
@@ -47,8 +52,8 @@ const SUBSCRIPTION_COST: usize = 1024;
 /// would mostly be rejected and sent again.
 const SESSION_CLAIM_COST: usize = 8 * 1024;
 
-/// The cost of deleting a persistent session with `filters` filters totalling `bytes`. Each filter
-/// has a log route and a reader route.
+/// The cost of deleting a persistent session with `filters` filters totalling `bytes`. The bytes
+/// count twice: each filter has a route to the message log and one to the node that reads it.
 pub(crate) const fn release_cost(filters: usize, bytes: usize) -> usize {
     filters * SUBSCRIPTION_COST + 2 * bytes
 }
@@ -112,6 +117,7 @@ pub(crate) enum Continuation {
         had_stored_will: bool,
         /// Whether the cluster had dropped this node's previous claim.
         was_lost: bool,
+        /// Held until the reply is handled; a resync completes when all its senders are dropped.
         done: Option<mpsc::Sender<()>>,
     },
     /// A will message to publish, unless another node has already taken it.
@@ -119,23 +125,24 @@ pub(crate) enum Continuation {
     /// An existing route is registered again during a resync.
     ResyncRoute {
         filter: TopicFilter,
+        /// As in `Reclaim`.
         done: mpsc::Sender<()>,
     },
     /// The route for one filter of a pending SUBSCRIBE.
     Route {
-        subscribe_id: u32,
+        subscribe_slot: u32,
         filter_index: usize,
     },
     /// One filter of a pending SUBSCRIBE from a persistent session.
     Subscription {
-        subscribe_id: u32,
+        subscribe_slot: u32,
         filter_index: usize,
         /// Whether the subscription's messages are stored in the message log.
         is_logged: bool,
     },
     /// A persistent session removes a subscription.
     Unsubscription(Box<Unsubscription>),
-    /// A persistent session commits its message log cursors.
+    /// A persistent session commits its read positions in the message log.
     Checkpoint {
         session: SessionKey,
         session_number: SessionNumber,
@@ -144,7 +151,7 @@ pub(crate) enum Continuation {
     /// A retained message is set or cleared.
     Retain {
         /// The message's slot among the pending appends to the message log, if it is also logged.
-        log_slot: Option<AppendSlot>,
+        append_slot: Option<AppendSlot>,
         /// Present if the publisher waits for an acknowledgement.
         publisher: Option<Publisher>,
         /// `None` if there are no other nodes.
@@ -427,7 +434,7 @@ mod tests {
         let retain_waiter = |name: &str| Waiter {
             reactor: ReactorNumber::new(0),
             continuation: Continuation::Retain {
-                log_slot: None,
+                append_slot: None,
                 publisher: None,
                 forwarded_to: None,
             },

@@ -1,8 +1,8 @@
 //! Tracks the delivery of retained messages to a session's new subscriptions.
 //!
 //! Retained messages are not copied into the session's queue. Each subscription has a cursor that
-//! scans the node's view of the cluster state as the client makes room, so even a subscription to
-//! `#` needs little memory.
+//! scans the node's view (its local copy of the cluster state) as fast as the client receives, so
+//! even a subscription to `#` needs little memory.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -24,11 +24,11 @@ pub(crate) struct RetainedCursor {
     pub(crate) subscription_id: Option<NonZeroU32>,
     /// The last topic scanned; the scan resumes after it.
     pub(crate) last_topic: Option<TopicName>,
-    /// The scan first waits until the view has the pending retained messages up to this sequence
-    /// number (see `PendingRetained`).
+    /// The scan first waits until the view has caught up with the retained messages that other
+    /// nodes have forwarded, up to this sequence number in `PendingRetained`.
     pub(crate) wait_for_seq: u64,
-    /// For a persistent subscription, the revision after which QoS 1 and 2 messages are delivered
-    /// from the message log instead. Zero otherwise.
+    /// For a persistent subscription, the revision (Raft index) after which QoS 1 and 2 messages
+    /// are delivered from the message log instead. Zero otherwise.
     pub(crate) logged_since: Revision,
     /// Topics skipped by the scan because a newer message had arrived that the view lacked. They
     /// are sent last.
@@ -115,7 +115,7 @@ pub(crate) struct RetainedCursors {
     current: Option<(TopicFilter, RetainedCursor)>,
     queued: BTreeMap<TopicFilter, RetainedCursor>,
     pub(crate) delivered_live: DeliveredLive,
-    /// The reactor has already queued this session to continue its scan.
+    /// The event loop has already queued this session to continue its scan.
     pub(crate) is_scheduled: bool,
 }
 

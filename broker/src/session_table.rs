@@ -37,7 +37,8 @@ pub(crate) struct SessionEntry {
     pub(crate) user: Option<Arc<str>>,
     /// The re-authentication exchange in progress, if any.
     pub(crate) reauthentication: Option<Box<dyn Exchange>>,
-    /// The revision at which this node claimed ownership of the client ID in the cluster.
+    /// The cluster state revision at which this node claimed ownership of the client ID. The
+    /// cluster uses it to tell the current owner from earlier ones.
     pub(crate) epoch: Epoch,
     /// The client ID is being claimed again, so `epoch` is about to change.
     pub(crate) is_reclaiming: bool,

@@ -48,6 +48,8 @@ pub(crate) struct Shared {
     pub(crate) authenticator: Authenticator,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
+    /// Limits how often a warning is logged, as do the other throttles. This one is for messages
+    /// that the retained quota refused.
     pub(crate) not_retained_throttle: LogThrottle,
     pub(crate) partial_packet_throttle: LogThrottle,
     pub(crate) max_sessions_throttle: LogThrottle,
@@ -55,10 +57,13 @@ pub(crate) struct Shared {
     pub(crate) rejected_frame_throttle: LogThrottle,
     /// The links to the brokers of other nodes.
     pub(crate) peers: Peers,
+    /// Commands for the cluster's Raft leader that are queued or in flight.
     pub(crate) proposals: Proposals,
+    /// Retained messages that this node has accepted but not yet seen in the cluster state.
     pub(crate) pending_retained: PendingRetained,
+    /// The replicated log that stores messages for persistent sessions.
     pub(crate) log: MessageLog,
-    /// One per reactor.
+    /// One event queue per reactor.
     pub(crate) mailboxes: Vec<Mailbox>,
     /// Bytes of partial packets buffered for connections whose CONNECT has not been accepted yet.
     pub(crate) pre_connect_partial_bytes: Arc<AtomicUsize>,
@@ -102,7 +107,7 @@ impl ResultsByReactor {
     }
 }
 
-/// A revision that all nodes must have applied before a client gets its response.
+/// A cluster state revision that all nodes must have applied before a client gets its response.
 #[derive(Clone, Copy, Debug)]
 struct VisibilityBarrier {
     wait: VisibilityWait,
@@ -333,7 +338,7 @@ impl Shared {
         let mut deferred: Vec<(VisibilityBarrier, ResultsByReactor)> = Vec::new();
         for Waiter {
             reactor,
-            continuation: purpose,
+            continuation,
             ..
         } in waiters
         {
@@ -344,7 +349,7 @@ impl Shared {
             );
             let needs_visibility =
                 has_peers && is_granted && !self.is_mutant(Mutant::SubackAtCommit);
-            let visibility_wait = purpose.visibility_wait().filter(|_| needs_visibility);
+            let visibility_wait = continuation.visibility_wait().filter(|_| needs_visibility);
             let barrier = visibility_wait
                 .zip(revision)
                 .map(|(wait, revision)| match reply {
@@ -354,7 +359,7 @@ impl Shared {
                     _ => VisibilityBarrier::new(wait, revision, revision),
                 });
             let result = ProposalResult {
-                continuation: purpose,
+                continuation,
                 reply,
                 revision: revision.unwrap_or_default(),
             };

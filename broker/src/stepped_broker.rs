@@ -74,7 +74,7 @@ impl SteppedBroker {
     /// end.
     pub fn accept(&self, stream: UnixStream) -> io::Result<()> {
         stream.set_nonblocking(true)?;
-        let (presence, _) = oneshot::channel();
+        let (drop_guard, _) = oneshot::channel();
         let timeout = self.shared.listeners[0].config.first_packet_timeout;
         let now = self.shared.clock.now();
         self.shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {
@@ -82,7 +82,7 @@ impl SteppedBroker {
             socket: Socket::Bridge {
                 stream: mio::net::UnixStream::from_std(stream),
                 has_verified_cert: false,
-                _drop_guard: presence,
+                _drop_guard: drop_guard,
             },
             peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             connect_deadline: now.plus_millis(timeout.as_millis() as u64),

@@ -1,15 +1,18 @@
 //! Validation of node, cluster, transport and admin settings after each value has been parsed:
 //! rules that span several keys or need the file system. Client-facing settings are validated in
 //! `client_checks`.
+//!
+//! A node is a core (a Raft member), a replicant (it serves clients from a copy of a core's state),
+//! or both. The transport carries node-to-node traffic.
 
 use std::collections::BTreeSet;
 
 use quorate_model::cluster::member::Roles;
 
+use crate::bound_socket::{BoundSocket, Protocol, find_collisions};
 use crate::config::Config;
 use crate::cookie::{cookie_weakness, permission_warning};
 use crate::discovery_config::{Discovery, DiscoveryStrategy, EtcdConfig};
-use crate::listener::{Listener, Protocol, find_collisions};
 use crate::origin::{Origin, Origins};
 use crate::pki::check_readable;
 use crate::problem::Problem;
@@ -30,26 +33,26 @@ pub(crate) fn check_node(config: &Config, origins: &Origins) -> Vec<Problem> {
 }
 
 /// All sockets that the node will bind.
-fn bound_sockets(config: &Config) -> Vec<Listener> {
-    let mut listeners = vec![
-        Listener {
+fn bound_sockets(config: &Config) -> Vec<BoundSocket> {
+    let mut sockets = vec![
+        BoundSocket {
             key: "transport.bind".to_owned(),
             protocol: Protocol::Udp,
             address: config.transport.bind,
         },
-        Listener {
+        BoundSocket {
             key: "admin.bind".to_owned(),
             protocol: Protocol::Tcp,
             address: config.admin.bind,
         },
     ];
     let mqtt_listeners = config.listeners.enabled.iter();
-    listeners.extend(mqtt_listeners.map(|listener| Listener {
+    sockets.extend(mqtt_listeners.map(|listener| BoundSocket {
         key: format!("{}.bind", listener.id.section()),
         protocol: listener.id.kind.protocol(),
         address: listener.bind,
     }));
-    listeners
+    sockets
 }
 
 /// Warns about private keys and the SCRAM user file if other users can read them.

@@ -1,4 +1,7 @@
 //! Tests for the validation of node, cluster, transport and admin settings.
+//!
+//! A core is a Raft member, a replicant is a node that serves clients from a copy of a core's
+//! state, and the cookie is the shared secret that admits nodes to the cluster.
 
 use std::fs;
 

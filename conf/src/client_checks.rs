@@ -40,6 +40,7 @@ pub(crate) fn client_warnings(config: &Config, origins: &Origins) -> Vec<Problem
     warnings
 }
 
+/// Rejects a listener on a core-only node, which takes part in Raft but runs no MQTT broker.
 fn check_role(config: &Config, listener: &ListenerConfig, origins: &Origins) -> Option<Problem> {
     let section = listener.id.section();
     (config.node.roles == Roles::Core).then(|| {

@@ -1,5 +1,9 @@
 //! The typed, validated configuration of a node. Each struct corresponds to one TOML section;
 //! `examples/single.toml` documents every key and its default.
+//!
+//! A node is a *core* (a Raft member), a *replicant* (it serves MQTT clients from a copy of a
+//! core's state), or both. Each node holds a *lease*; if that expires, the Raft leader marks the
+//! node down.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -60,8 +64,10 @@ pub struct ClusterConfig {
     /// How long a core may be down before it is removed from the cluster; `None` means never.
     pub autoclean_cores: Option<HumanDuration>,
     pub isolation: Isolation,
-    /// How long a fenced node that is cut off from the other nodes keeps its clients connected.
+    /// How long a node that is cut off from the cluster keeps its clients connected under
+    /// `Isolation::Fence`.
     pub isolation_grace: HumanDuration,
+    /// Selects the default timeouts, or shorter ones for tests and local development.
     pub timing: TimingProfile,
 }
 

@@ -6,7 +6,9 @@
 /// The kind of node that an example configures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExampleKind {
+    /// A Raft member that serves no MQTT clients.
     Core,
+    /// A node that serves MQTT clients and is not a Raft member.
     Replicant,
     /// Core and replicant in one process: a standalone broker.
     Single,

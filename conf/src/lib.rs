@@ -19,6 +19,7 @@
 //! and `unknown` suggests corrections for misspelt keys. Most other modules define one section or
 //! value type.
 
+mod bound_socket;
 mod byte_size;
 mod checks;
 #[cfg(test)]
@@ -36,7 +37,6 @@ mod fixture;
 mod host_port;
 mod human_duration;
 mod layers;
-mod listener;
 mod listener_config;
 mod listener_id;
 mod listener_tls;
@@ -68,6 +68,7 @@ mod sources;
 mod suggest;
 mod unknown;
 
+pub use bound_socket::{BoundSocket, Protocol, find_collisions};
 pub use byte_size::{ByteSize, ByteSizeError};
 pub use config::{
     AdminConfig, AuthConfig, BrokerConfig, ClusterConfig, Config, Isolation, LogConfig, LogFormat,
@@ -81,7 +82,6 @@ pub use discovery_config::{
 pub use example::{ExampleKind, example};
 pub use host_port::{HostPort, HostPortError};
 pub use human_duration::{HumanDuration, HumanDurationError};
-pub use listener::{Listener, Protocol, find_collisions};
 pub use listener_config::{ListenerConfig, ListenerTransport, WebSocketConfig};
 pub use listener_id::{ListenerId, ListenerKind, ListenerName, ListenerNameError};
 pub use listener_tls::{ClientCertificates, ListenerTls, TlsVersion};

@@ -4,7 +4,7 @@ use std::fmt;
 
 use thiserror::Error;
 
-use crate::listener::Protocol;
+use crate::bound_socket::Protocol;
 
 /// A listener's kind and name. Names are unique within a kind.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -344,11 +344,11 @@ proptest! {
     #[test]
     fn loading_never_panics_and_show_round_trips(
         setting in "(node|listeners|log|transport|x)(\\.(name|level|dial|tcp|ws|path|y)){0,3}[^a]{0,2}=.{0,12}",
-        key in 0..all_keys("a").len(),
+        key_index in 0..all_keys("a").len(),
         text in "[\\[{\"']?.{0,12}[\\]}\"']?",
         file in "(\\[node\\]\n)?(name|roles|transport\\.dial|x) ?= ?.{0,12}\n",
     ) {
-        let input = fixture().file(&file).set(&setting).env(&variable_name(&all_keys("a")[key].0), &text);
+        let input = fixture().file(&file).set(&setting).env(&variable_name(&all_keys("a")[key_index].0), &text);
         if let Ok(loaded) = input.load() {
             let reloaded = fixture().file(&loaded.show(true)).load();
             if loaded.config.node.cookie.is_none() {

@@ -37,13 +37,13 @@ pub struct MqttConfig {
     pub max_topic_levels: u16,
     /// Number of topic aliases that a client may define; 0 disables them.
     pub max_topic_alias: u16,
-    /// Per client.
+    /// Maximum number of subscriptions of one client.
     pub max_subscriptions: u32,
     /// Maximum total size of one client's topic filters.
     pub max_subscription_bytes: ByteSize,
-    /// Cluster-wide.
+    /// Maximum number of retained messages in the whole cluster.
     pub max_retained_messages: u32,
-    /// Cluster-wide, including topics.
+    /// Maximum total size of the cluster's retained messages, including their topics.
     pub max_retained_bytes: ByteSize,
     /// 0, 1 or 2.
     pub max_qos: u8,

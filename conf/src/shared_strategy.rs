@@ -10,7 +10,7 @@ pub enum SharedStrategy {
     /// Prefers members on the node that received the message.
     Local,
     /// By hash of the publisher's client ID.
-    HashClientid,
+    HashClientId,
     /// By hash of the message's topic.
     HashTopic,
 }
@@ -21,7 +21,7 @@ impl SharedStrategy {
         Self::RoundRobin,
         Self::Sticky,
         Self::Local,
-        Self::HashClientid,
+        Self::HashClientId,
         Self::HashTopic,
     ];
 
@@ -31,7 +31,7 @@ impl SharedStrategy {
             Self::RoundRobin => "round_robin",
             Self::Sticky => "sticky",
             Self::Local => "local",
-            Self::HashClientid => "hash_clientid",
+            Self::HashClientId => "hash_clientid",
             Self::HashTopic => "hash_topic",
         }
     }

@@ -92,13 +92,13 @@ fn keys_named(name: &str, section: &[&str]) -> Vec<String> {
         _ => None,
     };
     let mut paths = Vec::new();
-    let mut has_listener = false;
+    let mut found_in_listener = false;
     for section in SECTIONS.iter().filter(|section| section.has_key(name)) {
         let is_included = match listener_name {
             Some(_) => section.is_named(),
-            None => !(section.is_named() && has_listener),
+            None => !(section.is_named() && found_in_listener),
         };
-        has_listener |= section.is_named();
+        found_in_listener |= section.is_named();
         if is_included {
             let path = section
                 .path

@@ -35,7 +35,7 @@ pub struct CoreConfig {
     pub read_timeout: Duration,
     /// Timeout for a membership change, including the time that learners need to catch up.
     pub membership_timeout: Duration,
-    /// Lease durations and related cluster-wide timeouts.
+    /// Durations of the leases that track which nodes are alive, and related cluster-wide timeouts.
     pub timing: Timing,
     pub limits: CoreLimits,
     pub compaction: CompactionConfig,
@@ -71,7 +71,7 @@ pub struct BacklogQuota {
 /// Upper bounds on a core's queues and on the data that it receives from peers.
 #[derive(Debug, Clone)]
 pub struct CoreLimits {
-    /// Commands and bytes queued in this node's proposer.
+    /// Commands and bytes that this node queues before sending them to the leader.
     pub proposal_commands: usize,
     pub proposal_bytes: usize,
     /// Commands and bytes in one request from this node to the leader.
@@ -152,6 +152,7 @@ impl CoreConfig {
 
     pub fn election_timing(&self) -> ElectionTiming {
         let third_of_tick = self.heartbeat_interval / 2;
+        // `s + 2 1/3` ticks is `3s + 7` thirds of a tick.
         let min_thirds = self.election_slot * 3 + 7;
         ElectionTiming {
             min: third_of_tick * min_thirds,

@@ -1,4 +1,5 @@
-//! Point-in-time status of a core's Raft replica, as plain values without openraft types.
+//! Point-in-time status of a Raft replica on this core (a node that is a Raft member), as plain
+//! values without openraft types.
 
 use std::collections::{BTreeMap, BTreeSet};
 

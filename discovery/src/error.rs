@@ -1,4 +1,4 @@
-//! The error type of core discovery, also used for warnings about incomplete results.
+//! The error type of node discovery, also used for warnings about incomplete results.
 
 use std::fmt;
 

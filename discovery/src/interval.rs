@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// Interval while the node is not in a cluster.
 const JOINING_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval for a cluster member, which needs discovery only if all other cores change address.
+/// Interval for a cluster member, which needs discovery only if all other cores (Raft members)
+/// change address.
 const JOINED_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 

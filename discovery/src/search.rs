@@ -1,5 +1,6 @@
-//! The background task that polls a discovery strategy for core addresses and publishes the latest
-//! result. While enabled, it also keeps the local core registered with the strategy.
+//! The background task that polls a discovery strategy for the addresses of cores (the cluster's
+//! Raft members) and publishes the latest result. While enabled, it also keeps the local core
+//! registered with the strategy.
 //!
 //! A failed lookup never discards the addresses found earlier.
 
@@ -98,8 +99,8 @@ impl Search {
     }
 
     /// Whether the strategy durably records which cluster was formed.
-    pub fn has_durable_claims(&self) -> bool {
-        self.shared.strategy.has_durable_claims()
+    pub fn stores_claims(&self) -> bool {
+        self.shared.strategy.stores_claims()
     }
 
     /// Claims the right to form the cluster with ID `cluster`; see [`Strategy::claim_cluster`].

@@ -1,5 +1,5 @@
 //! The interface that every discovery strategy (static, DNS, multicast, etcd, Kubernetes)
-//! implements to find the addresses of the cluster's cores.
+//! implements to find the addresses of the cluster's cores (its Raft members).
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -42,7 +42,7 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// Whether [`Self::claim_cluster`] is backed by external storage.
-    fn has_durable_claims(&self) -> bool {
+    fn stores_claims(&self) -> bool {
         false
     }
 

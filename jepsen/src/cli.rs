@@ -175,8 +175,9 @@ fn exec_node(binary: &OsStr, arguments: &[OsString]) -> ExitCode {
     ExitCode::from(EXIT_HARNESS_ERROR)
 }
 
-/// Resolves the binary, then enters the tier, which may re-execute the harness in new namespaces.
-/// Cargo has no network access there, so the new process is always given `--binary`.
+/// Resolves the binary, then enters the tier (isolation level), which may re-execute the harness in
+/// new namespaces. Cargo has no network access there, so the new process is always given
+/// `--binary`.
 fn prepare(arg: &BinaryArg, tier: &mut Tier, arguments: &[OsString]) -> anyhow::Result<Binary> {
     let binary = Binary::open_or_build(arg.path.as_deref())?;
     let mut arguments = arguments.to_vec();

@@ -133,12 +133,13 @@ async fn run_case(case: &Case, binary: &BinaryInfo, out: &Path) -> anyhow::Resul
     }
     for seed in 1..=MAX_ATTEMPTS {
         let verdict = run_harness(case, Some(mutant), seed, binary, out).await?;
-        let checked = verdict
+        let property_result = verdict
             .properties
             .iter()
-            .find(|checked| checked.name == property);
-        let checked = checked.with_context(|| format!("unknown property {property}"))?;
-        if let Some(violation) = checked.result.violations.first() {
+            .find(|property_result| property_result.name == property);
+        let property_result =
+            property_result.with_context(|| format!("unknown property {property}"))?;
+        if let Some(violation) = property_result.result.violations.first() {
             console::print_out(format_args!(
                 "{property:<24} {mutant:<22} detected in run {seed}: {}",
                 violation.description
@@ -162,7 +163,7 @@ async fn run_harness(
 ) -> anyhow::Result<Verdict> {
     let property = case.property.replace(' ', "-");
     let kind = if mutant.is_some() {
-        "planted"
+        "mutant"
     } else {
         "control"
     };
@@ -185,7 +186,7 @@ async fn run_harness(
         .args(["run", "--with-parent"])
         .args(settings.iter().flat_map(|(name, value)| [name, value]));
     if let Some(mutant) = mutant {
-        command.args(["--plant", mutant]);
+        command.args(["--mutant", mutant]);
     }
     command.arg("--binary").arg(&binary.path);
     command.arg("--out").arg(&dir).stdin(Stdio::null());

@@ -1,4 +1,5 @@
-//! Executes one test plan against a cluster and records its history.
+//! Executes one test plan against a cluster and records its history, the event log that the
+//! property checkers analyse afterwards.
 //!
 //! ```text
 //! form cluster ─> load with faults ─> heal ─> converge ─> dump state ─> final publishes
@@ -215,7 +216,7 @@ impl Run<'_> {
         }
     }
 
-    /// Reads every retained topic of the plan from each replicant, using a new client.
+    /// Reads every retained topic of the plan from each node that serves MQTT, using a new client.
     async fn read_retained(&self, endpoints: &[MqttEndpoint]) {
         let steps = self.plan.scripts.iter().flat_map(|script| &script.steps);
         let topics = steps.filter_map(|step| match &step.op {
@@ -283,6 +284,7 @@ impl Run<'_> {
     }
 }
 
+/// An empty `page_start` requests the first page.
 fn page_request(page_start: String) -> PageRequest {
     PageRequest {
         from: (!page_start.is_empty()).then_some(page_start),

@@ -11,15 +11,18 @@ use crate::plan::Plan;
 use crate::results::{self, ResultsDir};
 use crate::verdict::{Validity, Verdict};
 
-/// Totals for the runs that share a workload, nemesis and tier.
+/// Totals for the runs that share a workload, nemesis (kind of fault) and tier (isolation level).
 #[derive(Default)]
 struct Row {
     runs: usize,
     seconds: f64,
     faults: usize,
     operations: usize,
+    /// Messages received by clients.
     received: usize,
+    /// Number of runs with a property violation.
     invalid: usize,
+    /// Number of inconclusive runs.
     unknown: usize,
 }
 

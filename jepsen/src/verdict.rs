@@ -41,6 +41,7 @@ pub(crate) struct Verdict {
 pub(crate) struct RunTotals {
     pub(crate) seconds: f64,
     pub(crate) operations: usize,
+    /// Messages received by clients.
     pub(crate) received: usize,
     pub(crate) faults: usize,
 }
@@ -145,6 +146,7 @@ fn inconclusive_reasons(
     {
         reasons.push("No client ever connected.".to_owned());
     }
+    // These properties apply to every workload, so a complete run always checks them.
     for name in ["equal views", "no stale entries", "recovery"] {
         if properties
             .iter()

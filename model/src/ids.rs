@@ -42,8 +42,8 @@ integer_newtype! {
     NodeId(u64), "{:016x}"
 }
 integer_newtype! {
-    /// Increases whenever a node restarts or rejoins after its lease expired. Requests from older
-    /// incarnations are rejected.
+    /// Increases whenever a node restarts, or rejoins after the cluster marked it down. Requests
+    /// from older incarnations are rejected.
     Incarnation(u64), "{}"
 }
 integer_newtype! {
@@ -120,7 +120,8 @@ impl fmt::Display for Origin {
 }
 
 impl NodeId {
-    /// Pseudo node ID that holds the routes of all filters whose messages go to the message log.
+    /// Pseudo node ID for the message log, which stores messages for persistent sessions. In the
+    /// route table (topic filter to nodes), it holds the filters whose messages must be logged.
     pub const LOG: Self = Self(0);
     /// Set in the pseudo node IDs returned by `reader`.
     const READER_BIT: u64 = 1 << 63;
@@ -133,8 +134,8 @@ impl NodeId {
         }
     }
 
-    /// The pseudo node ID that holds the routes of the subscriptions that this node serves from the
-    /// message log.
+    /// This node's pseudo ID as a reader of the message log. In the route table, it holds the
+    /// filters of the persistent sessions that the node serves from the log.
     #[must_use]
     pub const fn reader(self) -> Self {
         Self(self.0 | Self::READER_BIT)

@@ -14,18 +14,21 @@ pub const MAX_RETAINED_PAYLOAD_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum total size of all retained messages.
 pub const MAX_RETAINED_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Maximum total size of all routes, measured as their memory use on a core.
+/// Maximum total size of all routes (entries that map a topic filter to a subscribed node),
+/// measured as their memory use on a core (Raft member).
 pub const MAX_ROUTE_BYTES: usize = 4 * 1024 * 1024 * 1024;
 
 /// Maximum total size of all wills.
 pub const MAX_WILL_BYTES: usize = 1024 * 1024 * 1024;
-/// Maximum size of the wills and subscriptions that the client ID claims in one request may return,
-/// move or delete. Also limits the wills offered to a node for publishing at one time.
+/// Maximum size of the wills and subscriptions that one request may return, move or delete when it
+/// takes ownership of client IDs. Also limits the wills offered to a node for publishing at one
+/// time.
 pub const MAX_HANDOVER_BYTES: usize = 1024 * 1024;
 
 /// Maximum total size of all persistent sessions, including their subscriptions.
 pub const MAX_SESSION_BYTES: usize = 4 * 1024 * 1024 * 1024;
 
+/// Maximum number of settings, the cluster-wide key-value pairs.
 pub const MAX_SETTINGS: usize = 10_000;
 pub const MAX_SETTING_KEY_BYTES: usize = 256;
 pub const MAX_SETTING_VALUE_BYTES: usize = 64 * 1024;
@@ -34,11 +37,11 @@ pub const MAX_BANS: usize = 100_000;
 pub const MAX_BAN_TEXT_BYTES: usize = 1024;
 
 pub const MAX_MEMBERS: usize = 10_000;
-/// Maximum number of members with the core role, and thus of election slots. Raft works best with
-/// few voters.
+/// Maximum number of members with the core role. Raft works best with few voters.
 pub const MAX_CORES: usize = 15;
 /// Maximum number of addresses that one member advertises.
 pub const MAX_ADDRESSES: usize = 8;
+/// The longest host name plus a port.
 pub const MAX_ADDRESS_BYTES: usize = 261;
 pub const MAX_VERSION_BYTES: usize = 64;
 pub const MAX_CLUSTER_NAME_BYTES: usize = 64;

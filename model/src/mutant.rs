@@ -1,5 +1,9 @@
 //! Mutants: deliberate bugs that the simulator and the Jepsen harness must detect, which shows that
 //! their checkers work. They can be enabled only in debug builds.
+//!
+//! Cores are the Raft members. Replicants serve MQTT clients and follow a core's *feed* of state
+//! changes. The *message log* stores messages for persistent sessions, each of which has *cursors*
+//! into it.
 
 /// A deliberate bug. A node runs with at most one, chosen at startup.
 ///
@@ -17,7 +21,8 @@ pub enum Mutant {
     NondeterministicApply,
     /// A retried request is applied again.
     NoDeduplication,
-    /// A claim of a client ID succeeds regardless of the expected epoch.
+    /// A node's compare-and-set claim to own a client ID succeeds without comparing the current
+    /// owner.
     ClaimWithoutCompare,
     /// A snapshot claims to cover one more entry than it does.
     SnapshotOffByOne,
@@ -25,13 +30,14 @@ pub enum Mutant {
     AckBeforePeerAck,
     /// Replicants occasionally miss a change in the feed.
     FeedOffByOne,
-    /// A node keeps serving clients after its lease has expired.
+    /// A node keeps serving clients after its lease (its time-limited permission to serve) has
+    /// expired.
     NoFencing,
     /// A node forgets which peer batches it has received, so resent batches are delivered twice.
     ForgetBatches,
-    /// SUBACK is sent once the route is committed, before the other nodes have applied it.
+    /// SUBACK is sent once the subscription is committed, before the other nodes have applied it.
     SubackAtCommit,
-    /// Retained messages are not ordered by revision. Stands in for ordering by wall clock: the
+    /// Retained messages are not ordered by Raft index. Stands in for ordering by wall clock: the
     /// state machine has no clock, so it compares payloads.
     RetainedByClock,
     /// Each node independently picks a member of a shared subscription group.
@@ -48,11 +54,12 @@ pub enum Mutant {
     DropMessages,
     /// A message forwarded between two nodes loses its last byte.
     TruncatePayload,
-    /// A route is not removed when its last subscriber unsubscribes.
+    /// The route from a topic filter to a node is not removed when its last subscriber
+    /// unsubscribes.
     LeakRoutes,
     /// A node occasionally panics while routing a message.
     RandomPanic,
-    /// A fenced node never recovers.
+    /// A node that stopped serving because its lease expired never recovers.
     StayFenced,
     /// A client that sends PINGREQ is disconnected.
     DisconnectOnPing,
@@ -81,9 +88,10 @@ pub enum Mutant {
     /// A message dispatched to a shared subscription member is never redelivered, even if the
     /// member does not acknowledge it.
     NoRedispatch,
-    /// During bootstrap, a core gives its promise to every founder that asks.
+    /// While forming a cluster, a core promises to support every would-be founder that asks,
+    /// instead of only one.
     PromisesToAll,
-    /// A core loses its bootstrap promise when it crashes.
+    /// A core that crashes forgets which founder it has promised to support.
     PromiseNotSynced,
     /// Cores form a cluster without waiting for the set of discovered cores to settle.
     NoSettleDelay,

@@ -5,7 +5,7 @@ use crate::cluster::member::{Liveness, Member, Roles};
 use crate::cluster::node_name::NodeName;
 use crate::ids::{Incarnation, NodeId};
 
-/// A core that is up, with incarnation 1 and election slot `id - 1`.
+/// A core (Raft member) that is up and in its first incarnation.
 #[allow(clippy::unwrap_used)]
 pub(crate) fn member(id: u64, name: &str) -> Member {
     Member {

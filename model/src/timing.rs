@@ -1,4 +1,8 @@
-//! Protocol timeouts, injected into cores and replicants through their settings.
+//! Protocol timeouts, injected into cores (Raft members) and replicants (nodes that serve MQTT
+//! clients) through their settings.
+//!
+//! A node may serve clients only while it holds a *lease* from the Raft leader. Without one it is
+//! *fenced*: it acknowledges nothing.
 //!
 //! Timeouts that decide replicated state, such as
 //! [`crate::protocol::control::MAX_EXPIRY_DECISION_AGE`], are constants instead: `apply` must not
@@ -28,7 +32,7 @@ pub struct Timing {
     pub join_abort_timeout: Duration,
     /// Timeout of Raft reads and writes made for the admin API.
     pub query_timeout: Duration,
-    /// How long a shard must be idle before its leadership is rebalanced.
+    /// How long a shard of the message log must be idle before its Raft leadership is rebalanced.
     pub rebalance_quiet: Duration,
     /// Interval at which a core checks whether its certificate needs renewal.
     pub certificate_check: Duration,

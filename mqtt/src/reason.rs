@@ -125,6 +125,8 @@ impl ReasonCode {
     /// without sending a CONNACK.
     pub const fn has_v3_return_code(self) -> bool {
         match self.to_v3_return_code() {
+            // Return code 3 (server unavailable) is also the fallback for reasons without an
+            // equivalent. Only these reasons really mean it.
             3 => matches!(
                 self,
                 Self::UnspecifiedError

@@ -1,8 +1,9 @@
 //! Implements the admin API for MQTT clients, persistent sessions, routes and bans, on both cores
-//! and replicants.
+//! (Raft members) and replicants (nodes that copy the cluster state from a core).
 //!
-//! Routes and bans are read from this node's replica of the cluster state (its view). Client owners
-//! and sessions are fetched from a core, and changes are proposed through Raft.
+//! Routes (topic filters and the nodes subscribed to them) and bans are read from this node's
+//! replica of the cluster state, its view. Sessions, and which node owns each client, are fetched
+//! from a core. Changes are proposed through Raft.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -24,7 +25,7 @@ use quorate_model::protocol::control::{
 };
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
-use quorate_model::state::reply::{Rejection, Reply as Decision};
+use quorate_model::state::reply::{Rejection, Reply as CommandReply};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_wiring::ClusterHandle;
@@ -186,7 +187,7 @@ impl ClientAdmin {
             .map_err(|_| try_again(&"request timed out; it may still take effect"))?
             .map_err(|error| try_again(&error))?;
         match outcome.replies.into_iter().next() {
-            Some(Decision::Rejected(rejection)) => {
+            Some(CommandReply::Rejected(rejection)) => {
                 let problem = |code| Problem::new(code, rejection.to_string());
                 Err(match rejection {
                     Rejection::NoSuchClient => problem(Code::Usage).with_hint(UNKNOWN_CLIENT_HINT),
@@ -384,6 +385,7 @@ fn persistent_session_info(
     report: SessionReport,
     names: &BTreeMap<NodeId, String>,
 ) -> PersistentSessionInfo {
+    // `u64::MAX` means that the session never expires.
     let expires = report.expires.filter(|expires| expires.get() < u64::MAX);
     PersistentSessionInfo {
         client: report.client.to_string(),

@@ -1,5 +1,5 @@
-//! Implements the admin API for a node with the core role, by translating requests into `CoreNode`
-//! calls and their results into API types.
+//! Implements the admin API for a core (a node that runs Raft), by translating requests into
+//! `CoreNode` calls and their results into API types.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -319,7 +319,7 @@ impl AdminService for CoreAdmin {
 
     fn rotate_ca(&self) -> Reply<'_, ()> {
         async move {
-            let result = self.node.rotate_authority().await;
+            let result = self.node.rotate_ca().await;
             result.map_err(|error| problems::from_query_error(&error))
         }
         .boxed()
@@ -327,7 +327,7 @@ impl AdminService for CoreAdmin {
 
     fn finish_ca_rotation(&self) -> Reply<'_, ()> {
         async move {
-            let result = self.node.finish_rotation().await;
+            let result = self.node.finish_ca_rotation().await;
             result.map_err(|error| problems::from_query_error(&error))
         }
         .boxed()

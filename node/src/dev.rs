@@ -2,7 +2,8 @@
 //!
 //! 1. `plan` and `ports` choose the node names and ports.
 //! 2. `process` spawns `quorate node start` for each node.
-//! 3. `formation` joins the cores into one cluster and waits for the replicants.
+//! 3. `formation` joins the cores (Raft members) into one cluster and waits for the replicants
+//!    (the nodes that serve MQTT clients).
 //! 4. `summary` prints the result.
 //! 5. `log_tail` and `report` relay warnings and exits until a signal stops the cluster.
 
@@ -165,7 +166,7 @@ async fn form_and_watch(
     for replicant in &plan.replicants {
         nodes.push(NodeProcess::start(replicant, plan, cluster_dir)?);
     }
-    formation::wait_ready(nodes, plan.cores.len(), output).await?;
+    formation::wait_for_replicants(nodes, plan.cores.len(), output).await?;
     summary::show(nodes, output)?;
     loop {
         for node in &mut *nodes {

@@ -1,5 +1,9 @@
-//! Runs this node's discovery of core addresses: builds the configured strategy, drives the search,
-//! and reports its status to the admin API.
+//! Runs this node's discovery of cores (the nodes that run Raft): builds the configured strategy,
+//! drives the search, and reports its status to the admin API.
+//!
+//! Discovery also supports bootstrap, in which new cores probe the discovered addresses to agree on
+//! which of them creates the cluster. That core first claims the cluster ID in the discovery
+//! backend, if the backend can store it, so that no second cluster forms.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -48,6 +52,7 @@ impl Discovery {
         let strategy = build_strategy(config, cookie)?;
         let is_enabled = platform.dir().is_discovery_enabled();
         let jitter_source = Arc::clone(platform);
+        // The search starts disabled; `track_membership` enables it.
         let search = Search::start(strategy, false, move || {
             Platform::random(&*jitter_source) as u64
         });
@@ -188,7 +193,7 @@ impl BootstrapDiscovery for Discovery {
     }
 
     fn stores_claims(&self) -> bool {
-        self.search.has_durable_claims()
+        self.search.stores_claims()
     }
 
     fn claim(&self, cluster: ClusterId) -> BoxFuture<'_, Result<(), String>> {
@@ -233,7 +238,8 @@ fn build_strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn
                 interface: mcast.interface,
                 ttl: u32::from(mcast.ttl),
                 loopback: mcast.loopback,
-                // Configuration validation guarantees a cookie for multicast discovery.
+                // Configuration validation guarantees a cookie (the nodes' shared secret) for
+                // multicast discovery.
                 secret: cookie?.derive_secret(b"quorate multicast discovery v1"),
             };
             Arc::new(Mcast::new(config, local_core()))

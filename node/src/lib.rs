@@ -1,9 +1,11 @@
 //! The `quorate` binary: its command line, and the assembly of a running node.
 //!
 //! `quorate node start` (`start`) runs one node, and `quorate dev` (`dev`) runs a local cluster.
-//! Most other commands (`cli`) call the admin API of a running node.
+//! Most other commands (`cli`) call the admin API of a running node. A node is a core (a Raft
+//! member), a replicant (which serves MQTT clients from a copy of the cluster state), or both.
 //!
-//! - `config`, `data_dir`, `logging`, `pki`, `platform`, `process`, `mutant`: process setup.
+//! - `config`, `data_dir`, `logging`, `pki`, `platform`, `process`: process setup.
+//! - `mutant`: selects a deliberate bug for testing, in debug builds.
 //! - `discovery`, `mqtt`: run core discovery and the MQTT broker.
 //! - `core_admin`, `replicant_admin`, `clients`: implement the admin API.
 //! - `status`, `metrics`, `problems`: convert internal state and errors to admin API types.

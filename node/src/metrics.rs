@@ -1,4 +1,7 @@
 //! Declares the Prometheus metrics of a node and collects their current values.
+//!
+//! A core is a Raft member. A replicant serves MQTT clients from a copy of the cluster state (its
+//! view), which it replicates from one core (its upstream). A revision is a Raft log index.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -45,7 +48,7 @@ pub(crate) fn replicant_metrics(node: &Replicant, broker: Option<&BrokerMetrics>
     let is_ready = *node.watch_readiness().borrow() == Readiness::Ready;
     let mut metrics = vec![
         build_info(),
-        peer_rejections(node.refusals()),
+        peer_rejections(node.refusal_count()),
         Metric::new(
             "quorate_replicant_ready",
             "Whether this replicant is ready to serve clients (1) or not (0).",
@@ -148,7 +151,7 @@ fn raft_metrics(core: &CoreMetrics) -> [Metric; 8] {
     ]
 }
 
-/// `stored` holds the stored offset range and the size in bytes of each shard.
+/// `stored` holds the stored offset range and the size in bytes of each shard of the message log.
 fn message_log_metrics(stored: &[(Range<Offset>, u64)]) -> [Metric; 2] {
     let by_shard = |value: fn(&(Range<Offset>, u64)) -> u64| {
         let shards = stored.iter().enumerate();

@@ -1,5 +1,6 @@
-//! The production implementation of the `Platform` traits, through which cores and replicants
-//! access the disk, UDP sockets and randomness.
+//! The production implementation of the `Platform` traits, through which cores (Raft members) and
+//! replicants (the other nodes) access the disk, UDP sockets and randomness. The simulator has its
+//! own implementation.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

@@ -1,5 +1,8 @@
 //! Converts internal errors into the `Problem`s that operators see, adding a hint and a `Code`,
 //! which determines the HTTP status and exit code.
+//!
+//! Cores are the Raft members, and replicants are the other nodes. Admission is the step of a join
+//! in which a core verifies the new node's token, cookie (a shared secret) or certificate.
 
 use quorate_admin::api::{Code, Problem};
 use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, QueryError};
@@ -24,7 +27,7 @@ const MATCHING_CA_HINT: &str = "set transport.cert, transport.key and transport.
     see docs/guides/certificates.md";
 const VALID_CERTIFICATE_HINT: &str = "set transport.cert to a currently valid certificate \
     issued by a CA in that core's transport.ca, then restart this node";
-/// For a node that has promised, during bootstrap, to join the cluster that another node founds.
+/// For a node that has already promised to join the new cluster that another node is to create.
 const PROMISED_HINT: &str = "start that node so that it forms the cluster; if it is permanently \
     lost, stop this node, delete its data directory (it holds no data yet) and start it again";
 const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";

@@ -1,7 +1,8 @@
 //! Implements the admin API for a replicant, a node that serves MQTT clients but is not a Raft
 //! member.
 //!
-//! Operations on membership, join tokens and the CA are rejected with a hint to use a core.
+//! Operations on membership, join tokens and the CA are rejected with a hint to use a core (a Raft
+//! member).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -229,6 +230,8 @@ impl AdminService for ReplicantAdmin {
                     _ => String::from("this node is a member"),
                 },
             ),
+            // Passes while this node's copy of the cluster state is at most 2,000 Raft entries
+            // behind.
             check(
                 "view",
                 lag <= 2_000,

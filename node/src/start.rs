@@ -1,7 +1,8 @@
 //! `quorate node start`: runs one node in the foreground.
 //!
-//! Wires the data directory, discovery, cluster role (core or replicant), admin API and MQTT broker
-//! together, and shuts them down in order.
+//! Wires the data directory, discovery, cluster role, admin API and MQTT broker together, and shuts
+//! them down in order. The role is either core (a Raft member) or replicant (a node that replicates
+//! the cluster state from a core without taking part in Raft).
 
 use std::future::Future;
 use std::io::Read;
@@ -114,7 +115,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         "node started"
     );
     let (stop_mqtt, mqtt_stopping) = watch::channel(false);
-    // Start fenced: the broker must not serve until the node holds a lease.
+    // Start fenced, that is, not serving clients, until the cluster grants this node a lease.
     peers.set_lease(ServingLease::Expired);
     let serve_when_isolated = config.cluster.isolation == Isolation::Serve;
     tokio::spawn(run_fencing(
@@ -161,10 +162,13 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
 /// What a core or replicant is built from, besides its configuration.
 struct Components {
     platform: Arc<OsPlatform>,
+    /// Certificate, key and CAs from the operator's files, if the built-in CA is not used.
     pki: Option<Credentials>,
+    /// Key derived from `node.cookie`, the shared secret that admits nodes without a token.
     cookie: Option<CookieKey>,
     discovery: Option<Arc<Discovery>>,
     metrics: BrokerMetricsHandle,
+    /// The broker's links to other nodes, and the lease that allows it to serve.
     peers: Peers,
 }
 
@@ -231,8 +235,8 @@ fn random_seed(platform: &OsPlatform) -> u64 {
     (platform.random() >> 64) as u64
 }
 
-/// Number of message log shards: few enough for large batches, and enough to spread their leaders
-/// over the cores.
+/// Number of shards (Raft groups) in the message log of persistent sessions: few enough for large
+/// batches, and enough to spread their leaders over the cores.
 const MESSAGE_LOG_SHARDS: u8 = 4;
 
 fn core_settings(config: &Config, components: Components) -> NodeSettings {
@@ -319,7 +323,7 @@ fn replicant_settings(
         hash_seed: random_seed(&platform),
         observer: Arc::new(BrokerObserver::new(peers.clone())),
         forward_handler: Arc::new(peers),
-        clients: Arc::new(move || metrics.client_count()),
+        client_count: Arc::new(move || metrics.client_count()),
     })
 }
 
@@ -331,11 +335,11 @@ fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output = ()>, Pro
     let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
     let mut hang_up = signal(SignalKind::hangup()).map_err(signal_error)?;
-    let closed = until_stdin_closes.then(watch_stdin_eof);
+    let stdin_closed = until_stdin_closes.then(watch_stdin_eof);
     Ok(async move {
-        let closed = async {
-            if let Some(closed) = closed
-                && closed.await.is_ok()
+        let stdin_closed = async {
+            if let Some(stdin_closed) = stdin_closed
+                && stdin_closed.await.is_ok()
             {
                 return;
             }
@@ -346,7 +350,7 @@ fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output = ()>, Pro
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
             _ = hang_up.recv() => {}
-            () = closed => {}
+            () = stdin_closed => {}
         }
     })
 }

@@ -1,4 +1,7 @@
 //! Converts internal cluster state into the admin API's `ClusterStatus` and `HistoryEvent`s.
+//!
+//! Cores are the Raft members; replicants only replicate the cluster state from a core. A revision
+//! is an index in the Raft log of the cluster state.
 
 use std::collections::BTreeMap;
 

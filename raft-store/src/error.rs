@@ -5,8 +5,8 @@ use std::fmt::Display;
 use openraft::{AnyError, StorageError, StorageIOError};
 use quorate_model::protocol::frame::FrameError;
 
-/// What an operator can safely do about a core whose store is unusable. The order matters:
-/// `force-leave` succeeds only if the other cores can carry on without this one.
+/// What an operator can safely do about a core (Raft member) whose store is unusable. The order
+/// matters: `force-leave` succeeds only if the other cores can carry on without this one.
 pub const RECOVERY_ADVICE: &str = "Keep this node stopped; do not delete files from its data \
     directory or restore an older copy. On a healthy core, run `quorate cluster force-leave NAME` \
     with this node's name; if there is no majority, start the other cores first. Only after that \

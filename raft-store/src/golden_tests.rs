@@ -182,7 +182,7 @@ fn segment_encoding_is_stable() {
         );
         let decoded =
             decode_writes(frame_header.verified_body(bytes, header.salt).unwrap()).unwrap();
-        let to_write = |to_write| match to_write {
+        let to_write = |decoded_write| match decoded_write {
             DecodedWrite::Put {
                 tree,
                 key,

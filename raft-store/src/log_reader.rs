@@ -26,7 +26,7 @@ pub struct LogReader<C: StoreTypes> {
 pub(crate) struct SharedLog<C: StoreTypes> {
     engine: Arc<dyn Engine>,
     health: StoreHealth,
-    state: Mutex<LogView<C>>,
+    view: Mutex<LogView<C>>,
 }
 
 /// The current state of the log, including changes that are not durable yet.
@@ -51,11 +51,11 @@ impl<C: StoreTypes> LogView<C> {
 
 impl<C: StoreTypes> SharedLog<C> {
     pub(crate) fn new(engine: Arc<dyn Engine>, health: StoreHealth, view: LogView<C>) -> Self {
-        let state = Mutex::new(view);
+        let view = Mutex::new(view);
         Self {
             engine,
             health,
-            state,
+            view,
         }
     }
 
@@ -66,7 +66,7 @@ impl<C: StoreTypes> SharedLog<C> {
     /// Ignores poisoning: nothing under the lock is expected to panic, and a partial update would
     /// be no worse than the panic that caused it.
     pub(crate) fn lock(&self) -> MutexGuard<'_, LogView<C>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads the entries in `from..to`. Stops early rather than exceed `max_bytes`, but the first

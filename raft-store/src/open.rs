@@ -107,10 +107,7 @@ fn restore_snapshot<R>(
         let detail = "its chunks do not match its digest";
         return Err(StoreError::corrupt(location(), detail));
     }
-    let last_index = snapshot
-        .meta()
-        .last_log_id
-        .map(|last_index| last_index.index);
+    let last_index = snapshot.meta().last_log_id.map(|log_id| log_id.index);
     let chunks = loaded.chunks()?;
     let restored = state_machine_store::restore_machine(machine, last_index, &chunks)?;
     restored.map_err(|error| StoreError::machine(location(), error))

@@ -38,8 +38,9 @@ impl RecoveredState {
     }
 }
 
-/// Reads and validates the metadata and the log's keys, then removes what a crash left behind.
-/// Other entries and snapshot chunks are verified only when they are read.
+/// Reads and validates the metadata and the log's keys, then removes what a crash left behind. Only
+/// the first, last and committed entries are decoded; other entries and snapshot chunks are
+/// verified when they are read.
 pub(crate) fn recover<C: StoreTypes>(engine: &dyn Engine) -> Result<RecoveredState, StoreError> {
     let is_new = check_format(engine)?;
     let mut recovered = RecoveredState {
@@ -73,11 +74,11 @@ pub(crate) fn recover<C: StoreTypes>(engine: &dyn Engine) -> Result<RecoveredSta
 /// Returns whether the store is new (empty). Fails if its layout version is missing or unsupported.
 fn check_format(engine: &dyn Engine) -> Result<bool, StoreError> {
     let decode = |bytes: &[u8]| frame::decode::<StoreRecord>(record::STORE, bytes);
-    if let Some(format) = read_meta(engine, keys::FORMAT, decode)? {
-        if format.layout > record::LAYOUT_VERSION {
+    if let Some(store_record) = read_meta(engine, keys::FORMAT, decode)? {
+        if store_record.layout > record::LAYOUT_VERSION {
             return Err(StoreError::NewerFormat {
                 location: meta_location(keys::FORMAT),
-                found: format.layout,
+                found: store_record.layout,
                 supported: record::LAYOUT_VERSION,
             });
         }
@@ -127,9 +128,7 @@ fn check_index_ranges(recovered: &RecoveredState) -> Result<(), StoreError> {
 /// Checks that the snapshot covers all purged entries. A purge always waits for such a snapshot.
 fn check_purged(recovered: &RecoveredState) -> Result<(), StoreError> {
     let purged = recovered.purged.map(|purged| purged.index);
-    let snapshot_index = recovered
-        .snapshot_last_log_id()
-        .map(|snapshot_index| snapshot_index.index);
+    let snapshot_index = recovered.snapshot_last_log_id().map(|log_id| log_id.index);
     if purged > snapshot_index {
         let detail = format!(
             "the log is purged up to {purged:?}, but the snapshot ends at {snapshot_index:?}"
@@ -237,7 +236,7 @@ fn check_vote(recovered: &RecoveredState) -> Result<(), StoreError> {
     let newest = recovered
         .last_log_id()
         .max(recovered.snapshot_last_log_id());
-    let newest_term = newest.map_or(0, |newest_term| newest_term.leader_id.term);
+    let newest_term = newest.map_or(0, |log_id| log_id.leader_id.term);
     if vote_term < newest_term {
         let detail = format!(
             "the vote is for term {vote_term}, but there are entries of term {newest_term}"

@@ -1,11 +1,11 @@
-//! A running digest of a sled database's contents.
+//! A running digest of a sled database's contents, used at startup to detect lost writes.
 //!
-//! When sled finds damage in an older part of its log, it skips the rest of that segment
-//! and replays the later ones, so the newest write can survive while a vote is lost.
+//! When sled finds damage in an older part of its log, it skips the rest of that segment and
+//! replays the later ones, so the newest write can survive while a Raft vote is lost.
 //!
-//! Each batch is preceded by an intent record with the digest before and after it. A crash
-//! leaves a prefix of all writes, so intact contents match one of the two. Updating the
-//! digest atomically with the batch would need a much slower sled transaction.
+//! Each batch is preceded by an intent record with the digest before and after it. A crash leaves a
+//! prefix of all writes, so intact contents match one of the two. Updating the digest atomically
+//! with the batch would need a much slower sled transaction.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,7 +19,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::sled_engine::open_error;
 use crate::{StoreError, Tree, Write, disk};
 
-/// Key of the intent record in sled's default tree, which holds nothing else.
+/// Key of the intent record in sled's default tree, which holds nothing else. The record is four
+/// little-endian `u64`s: batch count and hash before the batch, then both after it.
 const INTENT_KEY: &[u8] = b"intent";
 
 /// How long the startup scan may go without reading a key before it is considered stalled.

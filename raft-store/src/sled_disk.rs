@@ -40,7 +40,8 @@ pub(crate) fn exists(directory: &Path) -> bool {
 }
 
 /// Prepares `directory` for sled to open. Creates it durably, and removes crash leftovers that sled
-/// would reject: a partial sled snapshot, or a database whose creation was interrupted.
+/// would reject: a partial sled snapshot, or a database whose creation was interrupted. A new
+/// database also gets a watermark file, which records how many writes were acknowledged.
 pub(crate) fn prepare(directory: &Path) -> Result<(), StoreError> {
     create_dir_durably(directory)?;
     let marker = directory.join(CREATION_MARKER);

@@ -74,7 +74,9 @@ pub struct SledEngine {
 
 /// State that lets the next startup detect lost writes.
 struct Integrity {
+    /// Hash of the contents and count of the batches, stored inside the database.
     digest: SledDigest,
+    /// Count of the synced batches, stored outside the database.
     watermark: Watermark,
 }
 

@@ -33,7 +33,8 @@ pub struct StateMachineStore<C: StoreTypes> {
     snapshot_points: VecDeque<AppliedState>,
     meter: StoreMeter,
     config: StoreConfig,
-    /// Mutation testing only: the state before the newest entry, for `Mutant::SnapshotOffByOne`.
+    /// Mutation testing only: the state before the newest entry, which the deliberate bug
+    /// `Mutant::SnapshotOffByOne` puts in snapshots.
     stale_capture: Mutex<Option<Box<dyn SnapshotEncoder>>>,
 }
 
@@ -140,7 +141,7 @@ impl<C: StoreTypes> StateMachineStore<C> {
         }
         // Restore before committing: the next startup must not depend on a snapshot that the
         // machine cannot decode.
-        let last_index = meta.last_log_id.map(|last_index| last_index.index);
+        let last_index = meta.last_log_id.map(|log_id| log_id.index);
         self.restore(last_index, chunks)
             .await?
             .map_err(|error| rejected(error.to_string()))?;

@@ -30,7 +30,7 @@ const COPY_OFFSETS: [usize; 2] = [0, 4096];
 struct Record {
     /// Durable sled batches or segment frames since the store was created.
     writes: u64,
-    /// The oldest segment that must exist. Unused for sled.
+    /// The oldest segment file of the segment engine that must exist. Unused by the sled engine.
     first_segment: u64,
 }
 
@@ -103,7 +103,7 @@ impl Watermark {
         self.record.first_segment
     }
 
-    /// Fails if fewer writes were recovered from `data` than were acknowledged.
+    /// Fails if fewer writes were recovered from `data_path` than were acknowledged.
     pub(crate) fn check(&self, data_path: &Path, recovered: u64) -> Result<(), StoreError> {
         let acknowledged = self.record.writes;
         if recovered < acknowledged {

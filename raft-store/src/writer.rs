@@ -1,4 +1,5 @@
-//! Executes the I/O worker's jobs against the storage engine, in groups that share one sync.
+//! Executes the Raft store's write jobs against the key-value storage engine, in groups that share
+//! one sync.
 //!
 //! Writes are ordered so that a crash at any point leaves a log without gaps. In particular, a
 //! purge is deferred until a durable snapshot covers it. Nothing is written after the first error.
@@ -273,7 +274,8 @@ impl<C: StoreTypes> Writer<C> {
     }
 
     /// Writes the committed log ID if it has advanced and its entry has been written. Uses a
-    /// separate batch, because a batch that spans two trees needs a slow sled transaction.
+    /// separate batch, because a batch that spans two trees (keyspaces) needs a slow sled
+    /// transaction.
     fn persist_committed(&mut self) {
         let committed = self.shared.lock().committed;
         let Some(committed) = committed.filter(|committed| {
@@ -355,8 +357,9 @@ impl<C: StoreTypes> Writer<C> {
         self.log_end = self.log_end.min(since);
     }
 
-    /// Removes entries newest first, starting with part 0 of each. A crash then leaves a shorter
-    /// log without gaps, because recovery ignores an entry whose part 0 is missing.
+    /// Removes entries newest first. A large entry is stored in several parts, of which part 0 is
+    /// removed first. A crash then leaves a shorter log without gaps, because recovery ignores an
+    /// entry whose part 0 is missing.
     fn remove_entries_since(&mut self, since: u64) -> Result<(), StoreError> {
         let mut keys = Vec::new();
         let mut from = keys::log(since);

@@ -1,5 +1,6 @@
-//! Keeps a replicant's node certificate valid by polling its upstream core for renewals. If no core
-//! responds, goes through admission again to obtain current core addresses and credentials.
+//! Keeps the node certificate of a replicant (a node outside Raft) valid by polling its upstream
+//! core (the Raft member that it replicates from) for renewals. If no core responds, requests
+//! admission to the cluster again to obtain current core addresses and credentials.
 
 use std::time::Duration;
 
@@ -62,14 +63,12 @@ async fn request_renewal(
     let (core, _) = inner.upstream.borrow().clone()?;
     let credentials = inner.identity().membership?.credentials;
     let trusted = credentials.authorities.iter().map(|(serial, _)| *serial);
-    let current = Box::new(HeldCredentials {
+    let held = Box::new(HeldCredentials {
         signer: credentials.issuer_serial(),
         trusted: trusted.collect(),
         issued: credentials.issued_at,
     });
-    let request = ControlRequest::RenewCertificate { held: current }
-        .encode()
-        .into();
+    let request = ControlRequest::RenewCertificate { held }.encode().into();
     let response = transport.call(core, Service::Control, request, REQUEST_TIMEOUT);
     match ControlResponse::decode(&response.await.ok()?) {
         // With an external PKI, the operator renews certificates.
@@ -140,8 +139,8 @@ async fn readmit(inner: &Inner, transport: &Transport, attempt: u32) -> bool {
     let known_cores = inner.cores();
     let mut cores = membership.cores.iter();
     if cores.any(|core| !known_cores.contains(&core.node)) {
-        // The view lacks some of the current cores. Invalidating it makes the node use the stored
-        // list.
+        // The replicated cluster view lacks some of the current cores. Invalidating it makes the
+        // node use the stored list.
         let is_saved = inner.update_identity(|identity| {
             if let Some(stored) = &mut identity.membership {
                 stored.cores = membership.cores;

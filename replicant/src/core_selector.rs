@@ -1,4 +1,5 @@
-//! Chooses the core that a replicant replicates from. No I/O; time is an argument.
+//! Chooses the core (Raft member) from which a replicant (a node outside Raft) replicates the
+//! cluster state. No I/O; time is an argument.
 
 use std::time::Duration;
 

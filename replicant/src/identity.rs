@@ -1,4 +1,5 @@
-//! A replicant's persistent identity: its name, node ID, key and cluster membership.
+//! The persistent identity of a replicant (a node outside Raft): its name, node ID, key and cluster
+//! membership.
 
 use std::fmt;
 
@@ -16,7 +17,7 @@ const IDENTITY_FORMAT: Format = Format::new(*b"QRID", 1);
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicantIdentity {
     pub name: NodeName,
-    /// The current incarnation, or the last one if the node is not running.
+    /// Increases whenever the node restarts or rejoins after its lease expired.
     pub incarnation: Incarnation,
     /// Saved before requesting admission, so that a retry uses the same ID and key and is
     /// idempotent.
@@ -32,7 +33,7 @@ pub struct Membership {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
     pub credentials: StoredCredentials,
-    /// The cores and their last known addresses.
+    /// The cores (Raft members) and their last known addresses.
     pub cores: Vec<PeerHint>,
 }
 

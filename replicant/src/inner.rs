@@ -1,5 +1,8 @@
 //! The state shared by a replicant's tasks and its public handle: identity, cluster view, lease and
 //! readiness.
+//!
+//! A replicant is a node outside Raft. Its *view* is a partial copy of the cluster state,
+//! replicated from one *core* (Raft member), its *upstream*. A *revision* is a Raft log index.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,10 +31,10 @@ use crate::view_replica::{Divergence, ViewReplica};
 /// Why the view must be replaced by a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InvalidView {
-    /// The view cannot be continued. The snapshot must be at least as recent.
+    /// The view cannot be updated incrementally. The snapshot must be at least as recent.
     Unusable,
     /// The cluster was restored to an older state, so an older snapshot is acceptable.
-    OtherHistory,
+    HistoryMismatch,
 }
 
 pub(crate) struct Inner {
@@ -46,7 +49,7 @@ pub(crate) struct Inner {
     invalid_view: Mutex<Option<InvalidView>>,
     /// The revision of the view.
     pub(crate) applied: watch::Sender<Revision>,
-    /// The highest revision whose changes and notices this node has acted on.
+    /// The highest revision whose changes and notices (such as takeovers) this node has acted on.
     processed: AtomicU64,
     /// The latest revision that the upstream core has reported.
     upstream_revision: AtomicU64,
@@ -61,7 +64,7 @@ pub(crate) struct Inner {
     pub(crate) proposer: tokio::sync::Mutex<Proposer>,
     pub(crate) log_writers: LogWriters,
     pub(crate) readiness: watch::Sender<Readiness>,
-    /// Whether the cluster has marked the current incarnation up.
+    /// Whether the cluster has marked up the current incarnation (this run of the node).
     pub(crate) is_registered: watch::Sender<bool>,
     /// Whether the broker has also registered its clients and routes.
     pub(crate) is_synced: watch::Sender<bool>,
@@ -73,7 +76,9 @@ pub(crate) struct Inner {
     /// incarnation.
     pub(crate) is_deregistering: AtomicBool,
     pub(crate) is_stopped: watch::Sender<bool>,
+    /// The number of times the view was restored from a snapshot.
     pub(crate) snapshots: AtomicU64,
+    /// The number of times the view diverged from the upstream core's.
     pub(crate) divergences: AtomicU64,
 }
 
@@ -172,11 +177,11 @@ impl Inner {
     /// changed.
     pub(crate) fn install_view(&self, replica: ViewReplica) -> bool {
         let revision = replica.revision();
-        let is_other_history = *lock(&self.invalid_view) == Some(InvalidView::OtherHistory);
+        let is_history_mismatch = *lock(&self.invalid_view) == Some(InvalidView::HistoryMismatch);
         {
             let mut current = self.replica_mut();
             let current_revision = current.as_ref().map(ViewReplica::revision);
-            if !is_other_history
+            if !is_history_mismatch
                 && current_revision.is_some_and(|current_revision| revision < current_revision)
             {
                 return false;
@@ -192,9 +197,9 @@ impl Inner {
     }
 
     /// Marks the view as needing replacement by a snapshot.
-    pub(crate) fn invalidate_view(&self, is_other_history: bool) {
-        *lock(&self.invalid_view) = Some(match is_other_history {
-            true => InvalidView::OtherHistory,
+    pub(crate) fn invalidate_view(&self, is_history_mismatch: bool) {
+        *lock(&self.invalid_view) = Some(match is_history_mismatch {
+            true => InvalidView::HistoryMismatch,
             false => InvalidView::Unusable,
         });
         self.update_readiness();
@@ -347,7 +352,7 @@ impl Inner {
             trusted: credentials
                 .as_ref()
                 .map_or(0, |credentials| credentials.newest_ca_serial()),
-            clients: (self.settings.clients)(),
+            clients: (self.settings.client_count)(),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Joins a replicant to the cluster: requests admission from each known core in turn until one
-//! grants it.
+//! Joins a replicant (a node outside Raft) to the cluster: requests admission from each known core
+//! (Raft member) in turn until one grants it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::identity::{Membership, ReplicantIdentity};
 use crate::inner::{Inner, lock};
 
 const MAX_LOGGED_ERRORS: usize = 100;
-/// Joining a healthy cluster takes less time than this, so a warning is logged.
+/// Joining a healthy cluster takes less time than this. A slower join logs a warning.
 const SLOW_JOIN_THRESHOLD: Duration = Duration::from_secs(15);
 
 /// Why an attempt to join the cluster failed.
@@ -139,8 +139,8 @@ pub(crate) async fn try_join(
     })
 }
 
-/// A wrong-cookie refusal can also mean that the core belongs to a cluster with another name.
-/// Probes the core to report that more helpful error.
+/// A refusal of the cookie (the cluster's shared secret) can also mean that the core belongs to a
+/// cluster with another name. Probes the core to report that more helpful error.
 async fn diagnose(inner: &Inner, error: AdmissionError, addresses: &[String]) -> JoinError {
     let settings = &inner.settings;
     let is_wrong_cookie = matches!(

@@ -1,5 +1,8 @@
-//! A replicant's view of its lease: the time until which it may serve clients. No I/O; time is an
-//! argument.
+//! Tracks the lease of a replicant (a node outside Raft): the time until which it may serve
+//! clients. No I/O; time is an argument.
+//!
+//! The replicant polls a Raft member, its *upstream*, for state changes. A *revision* is a Raft log
+//! index.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,9 +14,9 @@ use tokio::time::Instant;
 /// history under load, when there are thousands of polls a second.
 const COALESCE_WINDOW: Duration = Duration::from_millis(10);
 
-/// Every feed poll requests a lease. When the leader grants one, it runs from the time that poll
-/// was sent. It takes effect only once this node has processed all entries committed before the
-/// grant, because they may have moved its clients to other nodes.
+/// Every poll requests a lease. When the leader grants one, it runs from the time that poll was
+/// sent. It takes effect only once this node has processed all entries committed before the grant,
+/// because they may have moved its clients to other nodes.
 #[derive(Debug)]
 pub(crate) struct Lease {
     duration: Duration,
@@ -95,7 +98,8 @@ impl Lease {
         self.granted_seq
     }
 
-    /// Drops the lease and all pending requests, when the incarnation ends or the view is replaced.
+    /// Drops the lease and all pending requests, when the node is marked down or restores its state
+    /// from a snapshot.
     pub(crate) fn revoke(&mut self) {
         self.polls.clear();
         self.pending_grant = None;

@@ -1,5 +1,6 @@
 //! The replicant role: a node that serves MQTT clients without being a Raft member. It replicates
-//! the cluster view from one core, its *upstream*, and sends its proposals through that core.
+//! the *cluster view* (the part of the cluster state that it needs, such as members and routes)
+//! from one *core* (a Raft member), its *upstream*, and sends its proposals through that core.
 //!
 //! ```text
 //! seeds ──> join ──> Membership on disk ──> Transport

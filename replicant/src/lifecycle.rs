@@ -1,5 +1,6 @@
-//! The replicant's main task: joins the cluster, runs the tasks of a member, and joins again under
-//! a new identity if it is removed. Also serves RPCs from other nodes.
+//! The main task of a replicant, a node that replicates its view of the cluster from the cores (the
+//! Raft members). Joins the cluster, runs the tasks of a member, and joins again under a new
+//! identity if it is removed. Also serves RPCs from other nodes.
 //!
 //! ```text
 //! join ──> start transport ──> replicate view ──> register ──> serve clients
@@ -75,7 +76,8 @@ async fn join_and_serve(inner: &Arc<Inner>) {
                 tracing::warn!("removed from the cluster; trying to join again with a new node ID");
                 inner.clear_view();
                 let name = inner.settings.name.clone();
-                // Keep counting incarnations: peers use them to tell this node's connections apart.
+                // Keep the incarnation (restart counter): peers use it to tell this node's
+                // connections apart.
                 let incarnation = inner.identity().incarnation;
                 let new_identity = match node::new_identity(name, incarnation, &*inner.platform) {
                     Ok(new_identity) => new_identity,

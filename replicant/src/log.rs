@@ -1,5 +1,6 @@
-//! A replicant's access to the message log, which stores messages for persistent sessions. All
-//! appends and reads go through its upstream core.
+//! Access to the message log from a replicant (a node outside Raft). The log stores messages for
+//! persistent sessions, in *shards* that are Raft groups on the core nodes. All appends and reads
+//! go through the replicant's *upstream*, the core that it replicates from.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -20,8 +21,8 @@ use crate::proposer::{ProposeError, Proposer};
 
 /// Must exceed the time for which a core holds a long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shorter, because after a core fails, the shard's next leader waits for this node's next fetch
-/// before it dispatches.
+/// Shorter than `READ_TIMEOUT`, because after a core fails, the shard's next leader waits for this
+/// node's next fetch before it dispatches messages to shared subscriptions.
 const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One proposer per shard, so that each shard has at most one request from this node in flight.
@@ -66,8 +67,7 @@ impl Replicant {
         request: &LogRequest,
         timeout: Duration,
     ) -> Result<LogResponse, FeedRefusal> {
-        // Until the resync completes, the cores lack this node's routes and would skip its
-        // messages.
+        // Until this node has registered its routes, the cores would skip its messages.
         if !*self.inner.is_synced.borrow() {
             return Err(unavailable(
                 "this node has not registered its clients and routes yet",

@@ -1,5 +1,9 @@
 //! `Replicant`, the public handle for starting, querying and stopping a replicant, and its
 //! settings.
+//!
+//! A replicant serves MQTT clients without being a Raft member. It replicates a *view* of the
+//! cluster state from one *core* (Raft member), its *upstream*. Each restart or rejoin is a new
+//! *incarnation* of the node.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -46,6 +50,7 @@ pub struct ReplicantSettings {
     /// The addresses at which other nodes reach this one.
     pub advertise: Vec<String>,
     pub version: String,
+    /// The cluster's shared secret, which admits a node without a join token.
     pub cookie: Option<CookieKey>,
     pub token: Option<JoinToken>,
     /// Credentials from an external PKI, used instead of those issued by the cluster's CA.
@@ -53,12 +58,13 @@ pub struct ReplicantSettings {
     pub timing: Timing,
     pub transport: TransportConfig,
     pub environment: Environment,
+    /// Seeds the hash tables of the view.
     pub hash_seed: u64,
     pub observer: Arc<dyn ViewObserver>,
     /// Receives the messages that other brokers forward to this node.
     pub forward_handler: Arc<dyn ForwardHandler>,
     /// Returns the number of connected MQTT clients.
-    pub clients: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
+    pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
 }
 
 /// A cloneable handle to a running replicant, which runs until [`Replicant::shutdown`].
@@ -227,7 +233,7 @@ impl Replicant {
     }
 
     /// The number of connections and requests from other nodes that were refused.
-    pub fn refusals(&self) -> u64 {
+    pub fn refusal_count(&self) -> u64 {
         self.inner.refusals.count()
     }
 

@@ -1,11 +1,12 @@
-//! The callbacks through which a replicant tells its broker about changes in the cluster.
+//! The callbacks through which a replicant (a node outside Raft) tells its MQTT broker about
+//! changes in the cluster.
 
 use futures::future::BoxFuture;
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::state::notice::Notice;
 use quorate_model::state::view::ClusterView;
 
-/// Reacts to the changes that a replicant receives from its core.
+/// Reacts to changes in the *view*, the replicant's partial copy of the cluster state.
 pub trait ViewObserver: Send + Sync + 'static {
     /// Called when the member table has changed. The view is locked during the call, so it must be
     /// quick.
@@ -18,7 +19,8 @@ pub trait ViewObserver: Send + Sync + 'static {
     /// have taken full effect.
     fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()>;
 
-    /// Registers this node's clients and routes again, after a new incarnation or after a snapshot
-    /// that may have skipped notices. The future completes once the cluster has them.
+    /// Registers this node's clients and routes again, after the node has restarted or rejoined, or
+    /// after a snapshot that may have skipped notices. The future completes once the cluster has
+    /// them.
     fn resync(&self) -> BoxFuture<'static, ()>;
 }

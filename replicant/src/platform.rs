@@ -1,5 +1,5 @@
-//! The disk, network, randomness and clock that a replicant needs, behind a trait so that the
-//! simulator can replace them.
+//! The disk, network, randomness and clock that a replicant (a node outside Raft) needs, behind a
+//! trait so that the simulator can replace them.
 
 use std::io;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Commits a replicant's commands through its upstream core, exactly once. One request is in flight
-//! at a time, and it is retried with the same sequence number so that the cluster can deduplicate
-//! it.
+//! Commits the commands of a replicant (a node outside Raft) exactly once, through its upstream
+//! core (the Raft member that it replicates from). One request is in flight at a time, and it is
+//! retried with the same sequence number so that the cluster can deduplicate it.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::inner::Inner;
 /// Long enough for the core to wait out a leader election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The result of a proposal. All commands took effect at `revision`, which this node's view has
-/// reached.
+/// The result of a proposal. All commands took effect at `revision` (a Raft log index), which this
+/// node's view of the cluster state has reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
     pub revision: Revision,
@@ -36,7 +36,7 @@ pub enum ProposeError {
     Refused(FeedRefusal),
 }
 
-/// Numbers the requests of one incarnation.
+/// Numbers the requests of one incarnation of this node, which lasts until it restarts or rejoins.
 #[derive(Debug)]
 pub(crate) struct Proposer {
     origin: Origin,

@@ -1,5 +1,5 @@
-//! The state machine that decides whether a replicant may serve clients. No I/O; time is an
-//! argument.
+//! The state machine that decides whether a replicant, a node that replicates its view of the
+//! cluster from a core (Raft member), may serve clients. No I/O; time is an argument.
 
 use tokio::time::Instant;
 
@@ -24,7 +24,8 @@ pub enum Readiness {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReadinessInputs {
     pub(crate) is_joined: bool,
-    /// Whether the cluster has registered this incarnation, with its clients and routes.
+    /// Whether the node has registered itself, its clients and its routes since it last started or
+    /// rejoined.
     pub(crate) is_synced: bool,
     /// `None` if no lease has been granted.
     pub(crate) lease_deadline: Option<Instant>,

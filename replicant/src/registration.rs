@@ -1,6 +1,8 @@
-//! Registers each incarnation of a replicant with the cluster, then has the broker register its
-//! clients and routes (a *resync*). Starts a new incarnation when the leader has marked the node
-//! down.
+//! Registers a replicant (a node outside Raft) with the cluster, then has the broker register its
+//! clients and routes (a *resync*).
+//!
+//! Each registration is for one *incarnation*, a counter that increases when the node restarts or
+//! rejoins. Starts a new incarnation when the leader has marked the node down.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,8 +17,8 @@ use crate::proposer::ProposeError;
 /// Returns only after a fatal error or on shutdown.
 pub(crate) async fn run(inner: &Inner, transport: &Transport) {
     let mut applied = inner.applied.subscribe();
-    // Get a view first: once this node is up, every SUBACK in the cluster waits for it, and a
-    // snapshot can take long.
+    // Get a view of the cluster state first: once this node is up, every SUBACK in the cluster
+    // waits for it, and a snapshot can take long.
     while inner.needs_snapshot() {
         if applied.changed().await.is_err() {
             return;

@@ -1,5 +1,6 @@
-//! Replicates the cluster view by long-polling one core, the *upstream*. Switches to another core
-//! when the upstream fails, and restores from a snapshot when the view cannot be continued. Each
+//! Replicates the cluster view (this node's partial copy of the cluster state) by long-polling the
+//! *feed*, or stream of changes, of one core (Raft member), the *upstream*. Switches to another
+//! core when the upstream fails, and restores from a snapshot when the feed cannot be resumed. Each
 //! poll also requests a renewal of this node's lease.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -86,8 +87,8 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
         match interruption {
             None => {}
             Some(Interruption::SnapshotRequired(reason)) => {
-                let is_other_history = reason == ResyncReason::HistoryMismatch;
-                if is_other_history {
+                let is_history_mismatch = reason == ResyncReason::HistoryMismatch;
+                if is_history_mismatch {
                     inner.divergences.fetch_add(1, Relaxed);
                     if divergence_log.is_due(Instant::now()) {
                         tracing::error!(
@@ -98,7 +99,7 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
                 } else if snapshot_log.is_due(Instant::now()) {
                     tracing::warn!(%core, %reason, "cannot resume the feed; fetching a snapshot");
                 }
-                inner.invalidate_view(is_other_history);
+                inner.invalidate_view(is_history_mismatch);
                 backoff.wait().await;
             }
             Some(Interruption::UpstreamFailed(reason)) => {
@@ -178,7 +179,8 @@ async fn replicate_from(
         if is_caught_up {
             backoff.reset();
         }
-        // Only this core has pinned the backlog, so rebalancing waits until it is drained.
+        // Only this core is sure to hold the changes that this node still lacks, so switch to a
+        // preferred core only after catching up.
         let should_rebalance =
             is_caught_up && selector.choose(&inner.cores(), Instant::now()) != Some(core);
         if should_rebalance || inner.needs_snapshot() {
@@ -242,7 +244,8 @@ async fn restore_snapshot(
     let restored = restoring.finish(inner.settings.hash_seed);
     let restored = restored.map_err(|error| Interruption::UpstreamFailed(error.to_string()))?;
     let replica = ViewReplica::restored(restored, inner.identity().node);
-    // A snapshot lacks the notices for this node, so it may have missed takeovers and must resync.
+    // A snapshot lacks the notices for this node, so it may have missed takeovers and must register
+    // its clients again.
     inner.is_synced.send_replace(false);
     if !inner.install_view(replica) {
         return Err(Interruption::UpstreamFailed(String::from(
@@ -269,14 +272,14 @@ async fn call_feed(
 impl Inner {
     /// Builds the next poll and records it as a lease request. Returns `None` without a view.
     fn next_poll(&self, offset: u64) -> Option<FeedPoll> {
-        let (after, chain) = {
+        let (after, chain_hash) = {
             let replica = self.replica();
             let replica = replica.as_ref()?;
-            (replica.revision(), replica.chain())
+            (replica.revision(), replica.chain_hash())
         };
         Some(FeedPoll {
             after,
-            chain_hash: chain,
+            chain_hash,
             offset,
             applied: self.processed(),
             watermark: *self.watermark.borrow(),
@@ -284,7 +287,8 @@ impl Inner {
         })
     }
 
-    /// Records the visibility watermark and the upstream's latest revision.
+    /// Records the visibility watermark (the highest revision that every node with a lease has
+    /// applied) and the upstream's latest revision.
     fn record_progress(&self, watermark: Revision, upstream_revision: Revision) {
         self.watermark.send_if_modified(|current| {
             let advanced = watermark > *current;

@@ -1,5 +1,6 @@
-//! A replicant's copy of the cluster view. Applies feed updates from a core and checks the result
-//! against the core's digest. No I/O.
+//! The cluster view (part of the cluster state) as held by a replicant, a node outside Raft.
+//! Applies updates from a core (Raft member) and checks the result against the core's digest. No
+//! I/O.
 
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{Digest, NodeId, Revision};
@@ -12,9 +13,10 @@ use quorate_model::state::view::ClusterView;
 #[derive(Debug)]
 pub(crate) struct ViewReplica {
     view: ClusterView,
+    /// The index of the last Raft entry that the view includes.
     revision: Revision,
     /// Hash chained over all entries up to `revision`. Lets a core detect a different history.
-    chain: Digest,
+    chain_hash: Digest,
 }
 
 /// An update is inconsistent with this replica. Either side may be at fault, so the replicant
@@ -69,7 +71,7 @@ impl ViewReplica {
         Self {
             view,
             revision: restored.revision,
-            chain: restored.chain_hash,
+            chain_hash: restored.chain_hash,
         }
     }
 
@@ -81,8 +83,8 @@ impl ViewReplica {
         self.revision
     }
 
-    pub(crate) const fn chain(&self) -> Digest {
-        self.chain
+    pub(crate) const fn chain_hash(&self) -> Digest {
+        self.chain_hash
     }
 
     /// Applies an update. After an error the view may be partly updated and must be replaced.
@@ -115,7 +117,7 @@ impl ViewReplica {
                 expected,
             });
         }
-        (self.revision, self.chain) = (update.revision, update.chain_hash);
+        (self.revision, self.chain_hash) = (update.revision, update.chain_hash);
         self.view.advance(update.revision);
         Ok(effects)
     }

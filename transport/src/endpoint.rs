@@ -58,7 +58,8 @@ pub(crate) struct TransportInner {
     pub(crate) environment: Environment,
     pub(crate) tasks: TaskGroup,
     pub(crate) directory: Arc<PeerDirectory>,
-    /// This node's handshake message, including its current incarnation.
+    /// This node's handshake message, including its current incarnation: a counter that increases
+    /// whenever the node restarts or rejoins.
     hello: RwLock<Arc<Hello>>,
     /// `None` after shutdown, because the socket stays open until the last `Endpoint` is dropped.
     endpoint: Mutex<Option<Endpoint>>,
@@ -67,9 +68,11 @@ pub(crate) struct TransportInner {
     /// form a reference cycle.
     handler: Mutex<Option<Arc<dyn Serve>>>,
     peers: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
-    pub(crate) inbound: PendingPeers,
+    /// Incoming connections that are not authenticated.
+    pub(crate) pending_peers: PendingPeers,
     pub(crate) refusals: Arc<RefusalLog>,
-    /// Set when a core reports that this node was removed or its incarnation was superseded.
+    /// Set when a core (Raft member) reports that this node was removed or its incarnation was
+    /// superseded.
     eviction: watch::Sender<Option<Refusal>>,
     jitter: Mutex<Jitter>,
 }
@@ -128,7 +131,7 @@ impl Transport {
             client_tls_config: RwLock::new(client_tls_config),
             handler: Mutex::new(Some(handler)),
             peers: Mutex::default(),
-            inbound: PendingPeers::default(),
+            pending_peers: PendingPeers::default(),
             refusals,
             eviction: watch::Sender::new(None),
         });

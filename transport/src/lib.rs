@@ -4,10 +4,10 @@
 //! [`PeerDirectory`], and carries RPCs and one-way streams. Incoming requests go to a [`Serve`]
 //! implementation. Message bodies are opaque bytes; failed calls are not retried.
 //!
-//! A node that is not a member yet connects without a certificate, through a [`JoinConnection`],
-//! and may only use the admission service.
+//! A node that is not a member yet connects to a core (a node that runs Raft) without a
+//! certificate, through a [`JoinConnection`], and may only use the admission service.
 //!
-//! - `admission`: joining a cluster with a token or cookie, and bootstrap probes.
+//! - `admission`: joining a cluster with a token or cookie (shared secret), and bootstrap probes.
 //! - `config`: limits, timeouts and QUIC parameters.
 //! - `connection`: dialling, accepting and the handshake between nodes.
 //! - `endpoint`: the `Transport` handle and its shared state.

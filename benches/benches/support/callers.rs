@@ -88,7 +88,7 @@ pub(crate) async fn start_cores(dir: &Path) -> Vec<BenchCore> {
 
 /// Returns a caller's command number `index`. Commands alternate between adding and removing a
 /// route, so each one changes the state but the state does not grow.
-pub(crate) fn operation(caller: usize, index: usize) -> Command {
+pub(crate) fn caller_command(caller: usize, index: usize) -> Command {
     let filter_index = index / 2 % FILTERS_PER_CALLER;
     let filter = format!("site/{caller:04}/line/{filter_index:02}/machine/temperature");
     let filter = TopicFilter::new(filter).unwrap();
@@ -101,7 +101,7 @@ pub(crate) fn operation(caller: usize, index: usize) -> Command {
 
 async fn run_caller(core: BenchCore, caller: usize, operations: usize) {
     for index in 0..operations {
-        let committed = core.propose(operation(caller, index)).await.unwrap();
+        let committed = core.propose(caller_command(caller, index)).await.unwrap();
         assert_eq!(committed.reply, Reply::Done);
     }
 }

@@ -14,7 +14,8 @@ pub(super) enum Broker {
     },
     Quorate {
         program: PathBuf,
-        /// Configuration template; `{port}`, `{port5}` and `{folder}` are substituted.
+        /// Configuration template. `{port}` and `{port5}` are replaced with the `Ports`, and
+        /// `{folder}` with the run's temporary directory.
         configuration: String,
         /// Argument templates; `{config}` and `{folder}` are substituted.
         arguments: Vec<String>,

@@ -115,8 +115,10 @@ mod tests {
 
     #[test]
     fn detects_mqtt_5_option() {
-        let is_5 = |line| Scenario::parse(line).unwrap().is_version_5();
-        assert!(is_5("pairs --mqtt 5 --qos 1") && is_5("pairs --mqtt=5"));
-        assert!(!is_5("pairs --mqtt 3 --qos 1") && !is_5("pairs --qos 1 --pairs 5"));
+        let is_version_5 = |line| Scenario::parse(line).unwrap().is_version_5();
+        assert!(is_version_5("pairs --mqtt 5 --qos 1") && is_version_5("pairs --mqtt=5"));
+        assert!(
+            !is_version_5("pairs --mqtt 3 --qos 1") && !is_version_5("pairs --qos 1 --pairs 5")
+        );
     }
 }

@@ -14,7 +14,8 @@ use super::clock::Clock;
 use super::handler::{ClientHandler, CloseCause};
 use super::source_addresses::SourceAddresses;
 
-/// Limits consecutive reads from one socket, so that a busy connection cannot starve the others.
+/// Limits the reads from one socket per turn (iteration) of the event loop, so that a busy
+/// connection cannot starve the others.
 const MAX_READS_PER_TURN: usize = 4;
 
 /// A socket with its pending output and any partially received packet. All connections share one

@@ -27,6 +27,7 @@ pub enum AckState {
 #[error("an unexpected {state:?} for packet ID {packet_id}")]
 pub struct UnexpectedAck {
     pub packet_id: u16,
+    /// The type of acknowledgement that was received.
     pub state: AckState,
 }
 

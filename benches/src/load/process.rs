@@ -60,6 +60,7 @@ fn read_proc_file(pid: u32, file: &str) -> Result<String> {
 fn parse_cpu_ticks(stat: &str) -> Option<u64> {
     // Skip the second field, the process name, which may itself contain spaces and parentheses.
     let (_, fields) = stat.rsplit_once(')')?;
+    // `utime` and `stime` are the 12th and 13th of the remaining fields.
     let mut fields = fields.split_whitespace().skip(11);
     let mut next_ticks = || fields.next()?.parse::<u64>().ok();
     Some(next_ticks()? + next_ticks()?)

@@ -39,8 +39,8 @@ impl Report {
         }
     }
 
-    pub fn add_count(&mut self, key: &'static str, label: &'static str, add_count: u64) {
-        self.push(key, label, MetricValue::Count(add_count));
+    pub fn add_count(&mut self, key: &'static str, label: &'static str, count: u64) {
+        self.push(key, label, MetricValue::Count(count));
     }
 
     pub fn add_number(
@@ -53,13 +53,8 @@ impl Report {
         self.push(key, label, MetricValue::Number { value, decimals });
     }
 
-    pub fn add_text(
-        &mut self,
-        key: &'static str,
-        label: &'static str,
-        add_text: impl Into<String>,
-    ) {
-        self.push(key, label, MetricValue::Text(add_text.into()));
+    pub fn add_text(&mut self, key: &'static str, label: &'static str, text: impl Into<String>) {
+        self.push(key, label, MetricValue::Text(text.into()));
     }
 
     /// Adds a count and, unless it is zero, records it as a problem too.
@@ -70,8 +65,8 @@ impl Report {
         }
     }
 
-    pub fn add_problem(&mut self, add_problem: impl Into<String>) {
-        self.problems.push(add_problem.into());
+    pub fn add_problem(&mut self, problem: impl Into<String>) {
+        self.problems.push(problem.into());
     }
 
     /// Adds the p50, p90, p99, p99.9 and maximum of a histogram of nanoseconds, in microseconds.

@@ -18,7 +18,7 @@ use super::scram::Scram;
 use super::users::Users;
 use crate::config::AuthenticationConfig;
 
-/// The authentication policy and user database, shared by all reactors.
+/// The authentication policy and user database, shared by all reactors (event-loop threads).
 pub(crate) struct Authenticator {
     allow_anonymous: bool,
     /// `None` if no user file is configured.

@@ -17,7 +17,7 @@ pub(super) struct Credentials {
 
 impl Credentials {
     /// Derives the keys with PBKDF2. Deliberately slow, in proportion to `iterations`: do not call
-    /// it on a reactor thread.
+    /// it on an event-loop thread.
     pub(super) fn derive(password: &[u8], salt: &[u8], iterations: NonZeroU32) -> Self {
         let mut salted_password = [0; DIGEST_BYTES];
         let algorithm = pbkdf2::PBKDF2_HMAC_SHA256;

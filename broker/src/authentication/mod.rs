@@ -6,9 +6,9 @@
 //!            `------> method ----> Step --> Challenge, AUTH, advance --> Step ...
 //! ```
 //!
-//! The [`Authenticator`] only decides which check a client needs; the reactors carry it out.
-//! Enhanced authentication methods do no I/O: they turn client data and a random nonce into the
-//! next step.
+//! The [`Authenticator`] only decides which check a client needs; the reactors (event-loop threads)
+//! carry it out. Enhanced authentication methods do no I/O: they turn client data and a random
+//! nonce into the next step.
 //!
 //! - `method`, `methods`, `bounded`, `scram`: MQTT 5 enhanced authentication and its limits.
 //! - `password`, `password_queue`, `password_worker`: checking CONNECT passwords off the reactors.

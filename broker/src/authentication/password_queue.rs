@@ -1,4 +1,5 @@
-//! Bounded queue of password checks, from the reactors to the password worker thread.
+//! Bounded queue of password checks, from the reactors (event-loop threads) to the password worker
+//! thread.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -7,8 +8,8 @@ use quorate_mqtt::time::MonotonicTime;
 
 use super::password::Password;
 
-/// Maximum queued checks: about one second of work at 4096 iterations, and less than a megabyte
-/// even with the longest passwords.
+/// Maximum queued checks: about one second of work at 4096 PBKDF2 iterations, and less than a
+/// megabyte even with the longest passwords.
 pub(super) const CAPACITY: usize = 256;
 
 /// A request to verify a user's password.

@@ -1,5 +1,5 @@
 //! The worker thread that verifies passwords one at a time, keeping slow key derivation off the
-//! reactors.
+//! broker's event-loop threads.
 //!
 //! Having a single thread also limits brute-force attacks: however many connections an attacker
 //! opens, guesses run at the speed of one CPU, and each wrong guess costs a connection.

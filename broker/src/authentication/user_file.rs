@@ -182,6 +182,7 @@ fn decoy_secret(users: &BTreeMap<Arc<str>, Credentials>) -> Digest {
         .flat_map(|credentials| [credentials.stored_key, credentials.server_key])
         .flatten()
         .collect();
+    // An arbitrary label. Changing it would change every decoy salt, and so reveal unknown users.
     hmac(&sha256(&keys), b"quorate: users that there are not")
 }
 

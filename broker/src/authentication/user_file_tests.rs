@@ -21,7 +21,7 @@ fn line(name: &str, password: &str) -> String {
 #[test]
 fn parses_users_and_verifies_passwords() {
     let text = format!(
-        "# ours\r\n{}\r\n\n{}\n",
+        "# comment\r\n{}\r\n\n{}\n",
         line("alice", "one two"),
         line("b+#/", "~")
     );
@@ -116,7 +116,7 @@ fn errors_report_line_number_without_secrets() {
 
 #[test]
 fn empty_or_missing_file_is_an_error() {
-    for text in ["", "\n", "# nobody\n"] {
+    for text in ["", "\n", "# no users\n"] {
         assert!(matches!(parse(text), Err(UserFileError::Empty { .. })));
     }
     let missing = UserFile::load(Path::new("there/is/no/such/file"));

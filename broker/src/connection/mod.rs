@@ -1,4 +1,5 @@
-//! The state of one client connection, owned by a reactor: socket, lifecycle phase and buffers.
+//! The state of one client connection: socket, lifecycle phase and buffers. Each connection is
+//! owned by one reactor (event-loop thread).
 //!
 //! - `socket`: a TCP stream, or the Unix socket of a QUIC bridge.
 //! - `layers`: optional rate limiting, PROXY protocol, TLS and WebSocket.

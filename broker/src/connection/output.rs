@@ -131,6 +131,7 @@ impl Output {
         };
         let mut start = self.sent;
         let mut skip = self.payload_sent;
+        // Each payload takes two slices: the buffered bytes before it, and the payload itself.
         for (offset, message) in self.payloads.iter().take(MAX_SLICES / 2 - 1) {
             push_slice(&self.bytes[start..*offset]);
             push_slice(&message.payload()[skip..]);

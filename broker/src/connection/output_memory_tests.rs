@@ -71,6 +71,7 @@ fn buffer_stays_bounded_when_never_fully_drained() {
         payload.resize(if index % 50 == 0 { 1500 } else { 100 }, 7);
         let length = payload.len();
         push_publish(&mut output, &payload);
+        // Encode the expected PUBLISH by hand. The topic "a" takes 3 bytes with its length.
         let remaining_length = length + 3;
         match length {
             100 => expected.extend([0x30, remaining_length as u8]),
@@ -88,7 +89,7 @@ fn buffer_stays_bounded_when_never_fully_drained() {
         }
         assert!(
             output.bytes.len() < 4 * MAX_POOLED_BYTES,
-            "{}",
+            "buffer grew to {} bytes",
             output.bytes.len()
         );
     }

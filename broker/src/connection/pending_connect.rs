@@ -20,8 +20,8 @@ pub(crate) struct PendingConnect {
     pub(crate) user: Option<Arc<str>>,
     /// The final data of enhanced authentication, to be sent in the CONNACK.
     pub(crate) final_auth_data: Option<Vec<u8>>,
-    /// The epoch of the client ID's current owner, which the claim expects to replace; `None` if
-    /// there is no owner.
+    /// The epoch of the client ID's current owner (the cluster state revision of its claim), which
+    /// this claim expects to replace; `None` if there is no owner.
     pub(crate) expected_epoch: Option<Epoch>,
     /// The current owner has already been asked to release the session, so the claim need not wait
     /// for it again.

@@ -1,4 +1,5 @@
-//! Decides which of a connection's packets must wait for earlier ones, and queues them.
+//! Decides which of a connection's packets must wait for earlier ones, and queues them in the
+//! connection's *backlog*.
 //!
 //! | packet | waits for |
 //! | --- | --- |
@@ -17,7 +18,7 @@ use quorate_mqtt::codec::frame::Frame;
 
 /// Backlog limit per connection. A single packet may exceed it.
 const MAX_CONNECTION_BYTES: usize = 256 * 1024;
-/// Limit for all backlogs of a reactor.
+/// Limit for all backlogs of a reactor (event-loop thread).
 const MAX_REACTOR_BYTES: usize = 32 * 1024 * 1024;
 /// Charged per packet on top of its size, which bounds the work of draining a backlog.
 const PACKET_OVERHEAD: usize = 256;
@@ -29,9 +30,11 @@ pub(crate) struct BacklogBudget(usize);
 /// State outside the connection that packets may have to wait for.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Barriers {
-    /// The lease has expired. A QoS 2 message accepted now could be delivered twice.
+    /// This node's lease to serve clients has expired, so another node may own the session. A QoS 2
+    /// message accepted now could be delivered twice.
     pub(crate) is_fenced: bool,
-    /// The session reads from the message log, which its own publishes may not have reached.
+    /// The session is persistent, and some of its publishes have not yet been written to the
+    /// replicated message log.
     pub(crate) has_unlogged_publishes: bool,
     /// The session has published to its own subscription and not yet read the message back.
     pub(crate) expects_echo: bool,
@@ -61,6 +64,7 @@ pub(crate) struct Sequencer {
     pending_changes: u32,
     /// The client has disconnected. The connection ends once the backlog has drained.
     is_closed: bool,
+    /// The connection is ending, so packets no longer wait for earlier ones to be answered.
     is_flushing: bool,
     /// Reads are paused at a packet that must wait and could not be queued.
     is_stalled: bool,
@@ -112,7 +116,7 @@ impl Sequencer {
         })
     }
 
-    pub(crate) fn has_queued_qos_2(&self) -> bool {
+    pub(crate) fn has_queued_qos2(&self) -> bool {
         let mut packets = self.backlog.iter().flat_map(|backlog| &backlog.packets);
         packets.any(|packet| packet.frame().is_qos2_publish())
     }
@@ -219,7 +223,6 @@ impl Sequencer {
         self.is_closed = true;
     }
 
-    /// While flushing, packets do not wait for earlier ones to be answered.
     pub(crate) const fn set_flushing(&mut self, is_flushing: bool) {
         self.is_flushing = is_flushing;
     }
@@ -252,9 +255,11 @@ mod tests {
         assert!(!sequencer.must_wait(SUBSCRIBE, no_barriers));
         assert!(sequencer.must_wait(PUBLISH, no_barriers));
         assert!(sequencer.push(PUBLISH, &mut budget));
+        // PUBACK, PUBREC, PUBCOMP and PINGREQ.
         for first_byte in [0x40, 0x50, 0x70, 0xc0] {
             assert!(!sequencer.must_wait(frame(first_byte), no_barriers));
         }
+        // PUBLISH, PUBREL, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT and AUTH.
         for first_byte in [0x30, 0x62, 0x82, 0xa2, 0xe0, 0xf0] {
             assert!(sequencer.must_wait(frame(first_byte), no_barriers));
         }

@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(TcpStream),
-    /// The reactor's end of a socket pair. At the other end, a bridge task relays bytes to and from
-    /// the streams of a QUIC connection.
+    /// One end of a socket pair, held by the reactor (event-loop thread). At the other end, a
+    /// bridge task relays bytes to and from the streams of a QUIC connection.
     Bridge {
         stream: UnixStream,
         /// Whether the client presented a verified certificate in the QUIC handshake.

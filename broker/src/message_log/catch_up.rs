@@ -39,6 +39,7 @@ pub(crate) struct CatchUpQueue<K> {
     next_id: EntryId,
     /// The entries of the read in flight, in request order. Empty if there is none.
     in_flight: Vec<EntryId>,
+    /// Whether the next read starts at the longest-waiting session instead of the lowest offset.
     start_at_oldest: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Sends the broker's message log writes and reads to the cluster, and posts the responses to the
-//! mailboxes of the reactors (broker threads).
+//! Sends the broker's requests to the message log (the sharded, replicated store of messages for
+//! persistent sessions), and posts the responses to the mailboxes of the reactors (broker threads).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -85,7 +85,7 @@ impl Shared {
         }
     }
 
-    /// Fetches new messages on behalf of all sessions that are tailing the shard.
+    /// Fetches new messages on behalf of all sessions that are up to date with the shard.
     pub(crate) fn send_tail_fetch(self: &Arc<Self>, shard: u8, request: FetchRequest) {
         let read = LogRead {
             shard,
@@ -146,7 +146,7 @@ impl Shared {
         self.control.fetch_for_group(request, Box::new(done));
     }
 
-    /// Sends a catch-up read. The response arrives in the reactor's mailbox.
+    /// Sends a read for sessions that lag behind. The response arrives in the reactor's mailbox.
     pub(crate) fn send_catch_up_read(self: &Arc<Self>, reactor: ReactorNumber, read: LogRead) {
         let (shared, shard) = (Arc::clone(self), read.shard);
         let done = move |response: Result<MessageBatch, Unavailable>| {

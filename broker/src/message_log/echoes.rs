@@ -10,13 +10,13 @@ use quorate_model::ids::Offset;
 use crate::persistent_session::ReadState;
 use crate::session_table::SessionKey;
 
-/// The sessions of one reactor that expect an echo.
+/// The sessions of one reactor (broker thread) that expect an echo.
 #[derive(Debug, Default)]
 pub(crate) struct Echoes(BTreeMap<SessionKey, Echo>);
 
 #[derive(Debug)]
 struct Echo {
-    /// All messages of a publisher go to one shard.
+    /// The log shard that stores the echo. All messages of a publisher go to the same one.
     shard: u8,
     /// An offset after the echo. `None` until the publish has been acknowledged.
     end: Option<Offset>,

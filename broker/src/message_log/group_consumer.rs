@@ -45,8 +45,8 @@ pub(crate) enum MemberStatus {
 
 #[derive(Debug)]
 pub(crate) struct GroupConsumer {
-    /// The dispatcher that responded last; 0 if unknown.
-    dispatcher_id: u64,
+    /// The Raft term of the dispatcher that responded last; 0 if unknown.
+    leader_term: u64,
     is_fetching: bool,
     leased: BTreeSet<Offset>,
     /// Acked messages that the cluster may not have committed yet.
@@ -60,13 +60,14 @@ pub(crate) struct GroupConsumer {
     /// The current limit on leased messages. Halved when members return messages, doubled when they
     /// only ack.
     window: usize,
+    /// Where the leases record whether they were acked or returned.
     ledger: Arc<AckLedger>,
 }
 
 impl Default for GroupConsumer {
     fn default() -> Self {
         Self {
-            dispatcher_id: 0,
+            leader_term: 0,
             is_fetching: false,
             leased: BTreeSet::new(),
             acked: BTreeSet::new(),
@@ -148,11 +149,12 @@ impl GroupConsumer {
             shard,
             group: group.clone(),
             min_revision,
-            leader_term: self.dispatcher_id,
+            leader_term: self.leader_term,
             acked: std::mem::take(&mut self.unreported_acks),
             in_flight: self.leased.iter().copied().collect(),
             capacity: capacity as u32,
             affinity: affinity.filter(|_| members != MemberStatus::Offline),
+            // Assigned when the fetch is sent.
             sequence: 0,
         })
     }
@@ -168,7 +170,7 @@ impl GroupConsumer {
         if self.acked.len() < RECALL_THRESHOLD {
             self.recall_at = RECALL_THRESHOLD;
         }
-        if assignment.leader_term != self.dispatcher_id {
+        if assignment.leader_term != self.leader_term {
             self.resend_acks(assignment.leader_term);
         }
     }
@@ -179,8 +181,8 @@ impl GroupConsumer {
         *self = Self::default();
     }
 
-    fn resend_acks(&mut self, dispatcher_id: u64) {
-        self.dispatcher_id = dispatcher_id;
+    fn resend_acks(&mut self, leader_term: u64) {
+        self.leader_term = leader_term;
         self.unreported_acks = self.acked.iter().copied().collect();
         self.needs_report = true;
     }
@@ -222,7 +224,7 @@ mod tests {
         Offset::new(offset)
     }
 
-    /// Returns the next fetch as (dispatcher ID, acked offsets, leased offsets, capacity).
+    /// Returns the next fetch as (leader term, acked offsets, leased offsets, capacity).
     fn fetch(
         consumer: &mut GroupConsumer,
         members: MemberStatus,
@@ -234,9 +236,9 @@ mod tests {
         Some((request.leader_term, acked, leased, request.capacity))
     }
 
-    fn respond(consumer: &mut GroupConsumer, dispatcher_id: u64, committed: u64) {
+    fn respond(consumer: &mut GroupConsumer, leader_term: u64, committed: u64) {
         consumer.on_response(Some(&Assignment {
-            leader_term: dispatcher_id,
+            leader_term,
             committed: offset(committed),
             is_redelivery: false,
             batch: MessageBatch::empty(offset(committed)),

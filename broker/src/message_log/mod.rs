@@ -34,8 +34,8 @@ use crate::control_plane::ControlPlane;
 #[derive(Debug, Default)]
 pub(crate) struct MessageLog {
     shards: OnceLock<Box<[LogShard]>>,
-    /// Set for good once the cluster may have subscriptions served from the log. Until then,
-    /// publishing skips the check for them.
+    /// Set, and never cleared, once the cluster may have subscriptions served from the log. Until
+    /// then, publishing skips the check for them.
     is_used: AtomicBool,
 }
 

@@ -1,5 +1,6 @@
 //! Follows the end of one message log shard on behalf of all up-to-date (*tailing*) sessions of
-//! this node.
+//! this node. The message log stores messages for persistent sessions on the core nodes (Raft
+//! members).
 //!
 //! ```text
 //! FetchRequest ──> core node ──> TailBatch ──> every reactor thread: tailing sessions get

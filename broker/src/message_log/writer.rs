@@ -1,9 +1,9 @@
-//! Batches this node's writes to one shard of the message log. One batch is in flight while the
-//! next ones accumulate.
+//! Batches this node's writes to one shard of the message log, which stores messages for persistent
+//! sessions. One batch is in flight while the next ones accumulate.
 //!
 //! A write either appends a message or, after a PUBREL, releases the packet ID by which the log
-//! deduplicates a QoS 2 publish. Both carry the session's ownership epoch, and the log ignores
-//! those with an outdated one.
+//! deduplicates a QoS 2 publish. Both carry the session's *epoch*, which increases whenever a node
+//! claims the session, and the log ignores those with an outdated one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -188,11 +188,11 @@ mod tests {
 
     use super::*;
 
-    fn publish_id(packet: u16, epoch: u64) -> PublishId {
+    fn publish_id(packet_id: u16, epoch: u64) -> PublishId {
         PublishId {
             unreleased: UnreleasedId {
                 session: SessionId::new(1),
-                packet_id: packet,
+                packet_id,
             },
             epoch: Epoch::new(Revision::new(epoch)),
         }

@@ -1,8 +1,9 @@
 //! The network tasks that forward messages between brokers: a send loop for each link to another
-//! node, and a receive loop for each incoming stream.
+//! node, and a receive loop for each incoming stream. A link has one *lane* of numbered batches per
+//! sending reactor (broker thread).
 //!
 //! The send loop reconnects with backoff and resends unacknowledged batches. If the peer cannot be
-//! reached directly, it relays through a core node.
+//! reached directly, it relays through a core node (Raft member).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use quorate_transport::{Backoff, OneWayReceiver, OneWaySender, Service, Transpor
 
 use super::batch::Frame;
 use super::receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
-use super::registry::Inner;
+use super::registry::PeersInner;
 use super::sender::PeerSender;
 use crate::mailbox::ReactorEvent;
 use crate::metrics::RelayGuard;
@@ -31,7 +32,7 @@ const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const BROKER_STARTUP_DELAY: Duration = Duration::from_millis(50);
 
 /// Sends the link's frames, reconnecting as needed, until the link is closed.
-pub(super) async fn send_loop(inner: Arc<Inner>, sender: Arc<PeerSender>) {
+pub(super) async fn send_loop(inner: Arc<PeersInner>, sender: Arc<PeerSender>) {
     let mut relay_attempts = 0;
     let mut backoff = Backoff::default();
     while !sender.is_closed() {
@@ -77,7 +78,7 @@ pub(super) async fn send_loop(inner: Arc<Inner>, sender: Arc<PeerSender>) {
 
 /// Queues all unacknowledged batches and our own acks again, since they may have been lost with the
 /// connection.
-fn prepare_resend(inner: &Inner, sender: &PeerSender) {
+fn prepare_resend(inner: &PeersInner, sender: &PeerSender) {
     sender.rewind();
     sender.queue_acks(&inner.receiver(sender.peer.node).acks());
 }
@@ -101,7 +102,12 @@ async fn probe(node: NodeId, transport: &Transport) -> bool {
 }
 
 /// Sends through `core` until the relay fails or the peer is directly reachable again.
-async fn send_via_relay(core: NodeId, inner: &Inner, sender: &PeerSender, transport: &Transport) {
+async fn send_via_relay(
+    core: NodeId,
+    inner: &PeersInner,
+    sender: &PeerSender,
+    transport: &Transport,
+) {
     let Ok(stream) = transport
         .open_relayed(core, sender.peer.node, CONNECT_TIMEOUT)
         .await
@@ -145,7 +151,7 @@ async fn send_frames(sender: &PeerSender, mut stream: OneWaySender) {
 
 /// Handles a peer's frames until the stream ends or violates the protocol. The peer then resends
 /// whatever has not been acknowledged.
-pub(super) async fn receive_loop(inner: Arc<Inner>, from: Origin, mut stream: OneWayReceiver) {
+pub(super) async fn receive_loop(inner: Arc<PeersInner>, from: Origin, mut stream: OneWayReceiver) {
     if inner.broker().is_none() {
         tokio::time::sleep(BROKER_STARTUP_DELAY).await;
     }
@@ -162,8 +168,8 @@ pub(super) async fn receive_loop(inner: Arc<Inner>, from: Origin, mut stream: On
             if let Ok(Frame::Open { incarnation, .. }) = frame
                 && !inner.is_own_incarnation(incarnation)
             {
-                // The link is for another incarnation of this node. Once the peer learns of the
-                // current one, it redirects the link's shared subscription messages.
+                // The link is for another incarnation (run) of this node. Once the peer learns of
+                // the current one, it redirects the link's shared subscription messages.
                 return;
             }
             let result = match frame {
@@ -181,7 +187,7 @@ pub(super) async fn receive_loop(inner: Arc<Inner>, from: Origin, mut stream: On
 }
 
 async fn handle_frame(
-    inner: &Inner,
+    inner: &PeersInner,
     receiver: &Arc<PeerReceiver>,
     link_id: &mut u64,
     frame: Frame,
@@ -209,7 +215,7 @@ async fn handle_frame(
             // Mutants are deliberate bugs, enabled only to test the consistency checkers.
             let inject_duplicates = broker.is_mutant(Mutant::ForgetBatches);
             let duplicate = inject_duplicates.then(|| messages.clone());
-            let verdict = receiver.receive(*link_id, lane, seq, || {
+            let status = receiver.receive(*link_id, lane, seq, || {
                 let size = messages.len();
                 let key = BatchKey {
                     receiver: Arc::clone(receiver),
@@ -223,7 +229,7 @@ async fn handle_frame(
                 }
                 mailbox.push_with_size(event, size);
             });
-            if verdict == BatchStatus::Duplicate
+            if status == BatchStatus::Duplicate
                 && let Some(messages) = duplicate
             {
                 let receiver = Arc::clone(receiver);
@@ -236,7 +242,7 @@ async fn handle_frame(
                 };
                 mailbox.push(ReactorEvent::PeerBatch(ReceivedBatch { key, messages }));
             }
-            match verdict {
+            match status {
                 BatchStatus::New | BatchStatus::Duplicate => {}
                 BatchStatus::Gap => {
                     return Err(format!("missing batches before batch {seq} of lane {lane}"));
@@ -266,7 +272,7 @@ fn push_delayed(broker: Arc<Shared>, lane: u8, event: ReactorEvent) {
 /// Waits until no reactor's mailbox is congested, then returns the broker, or `None` if it has
 /// stopped. All mailboxes count, because a batch may hold messages for any reactor's clients. The
 /// broker is not held while waiting, so that it can be dropped.
-async fn wait_for_capacity(inner: &Inner) -> Option<Arc<Shared>> {
+async fn wait_for_capacity(inner: &PeersInner) -> Option<Arc<Shared>> {
     loop {
         let mut capacity_available = std::pin::pin!(inner.capacity_available.notified());
         // Register before checking, so that no notification is missed.

@@ -38,11 +38,11 @@ pub(crate) const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 /// outlives it.
 #[derive(Clone, Default)]
 pub struct Peers {
-    inner: Arc<Inner>,
+    inner: Arc<PeersInner>,
 }
 
 #[derive(Default)]
-pub(super) struct Inner {
+pub(super) struct PeersInner {
     /// The other nodes that are up and serve clients, each with its incarnation (restart counter).
     members: Mutex<BTreeMap<NodeId, Incarnation>>,
     /// The other core nodes (Raft members), which can act as relays.
@@ -60,8 +60,9 @@ pub(super) struct Inner {
 }
 
 impl Peers {
-    /// Updates the links after a membership change. Must be called while the view is locked against
-    /// readers, so that any node found in the view already has a link.
+    /// Updates the links after a membership change. `view` is this node's copy of the cluster
+    /// state. It must be locked against readers during the call, so that any node found in it
+    /// already has a link.
     pub fn members_changed(&self, view: &ClusterView) {
         let own_id = view.local_node();
         let serving = view.members().filter(|member| {
@@ -84,12 +85,12 @@ impl Peers {
 
     /// Passes the cluster's notices about clients to their reactors. The future completes when all
     /// takeovers among them have been handled, or after a timeout.
-    pub fn apply_notices(&self, batch: Vec<Notice>) -> BoxFuture<'static, ()> {
+    pub fn apply_notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()> {
         let Some(broker) = self.inner.broker() else {
             return std::future::ready(()).boxed();
         };
         let (done, all_done) = mpsc::channel(1);
-        for notice in batch {
+        for notice in notices {
             match notice {
                 Notice::TakenOver { client, epoch } => {
                     let done = done.clone();
@@ -151,7 +152,7 @@ impl Peers {
         async move { while all_done.recv().await.is_some() {} }.boxed()
     }
 
-    /// Sets for how long the broker may serve clients.
+    /// Sets the lease, which says for how long the broker may serve clients.
     pub fn set_lease(&self, lease: ServingLease) {
         *lock(&self.inner.lease) = lease;
         if let Some(broker) = self.inner.broker() {
@@ -204,13 +205,13 @@ impl Peers {
     /// Acknowledges a peer's batch after its messages have been delivered to the local sessions.
     pub(crate) fn ack_batch(&self, batch: &BatchKey) {
         let BatchKey {
-            receiver: from,
+            receiver,
             link_id,
             lane,
             seq,
         } = batch;
-        from.ack(*link_id, *lane, *seq);
-        if let Some(sender) = self.inner.sender(from.node) {
+        receiver.ack(*link_id, *lane, *seq);
+        if let Some(sender) = self.inner.sender(receiver.node) {
             sender.queue_ack(*link_id, *lane, *seq);
         }
     }
@@ -247,8 +248,8 @@ impl Peers {
                     let sender = inner.new_sender(transport.incarnation(), peer);
                     // The caller may be outside the tokio runtime.
                     let _entered = runtime.enter();
-                    let driver = driver::send_loop(Arc::clone(inner), Arc::clone(&sender));
-                    transport.runtime().spawn(Box::pin(driver));
+                    let send_loop = driver::send_loop(Arc::clone(inner), Arc::clone(&sender));
+                    transport.runtime().spawn(Box::pin(send_loop));
                     senders.insert(node, sender);
                 }
             }
@@ -262,7 +263,7 @@ impl Peers {
     }
 }
 
-impl Inner {
+impl PeersInner {
     /// The link ID has this node's incarnation in its high half, so IDs increase across restarts.
     fn new_sender(&self, incarnation: Incarnation, peer: Origin) -> Arc<PeerSender> {
         let counter = self.link_counter.fetch_add(1, Ordering::Relaxed) + 1;

@@ -86,6 +86,7 @@ pub(crate) struct PeerSender {
 #[derive(Debug, Default)]
 struct State {
     lanes: BTreeMap<ReactorNumber, Lane>,
+    /// The total size of the unacknowledged batches in all lanes.
     bytes: usize,
     /// Acks for the peer's batches that have not been sent yet.
     outgoing_acks: BatchAcks,

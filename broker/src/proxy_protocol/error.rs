@@ -5,7 +5,8 @@ use thiserror::Error;
 use super::binary::MAX_BODY_BYTES;
 use super::text::MAX_LINE_BYTES;
 
-/// Why a header was rejected. The `LineSyntax` variants apply to the text format (version 1).
+/// Why a header was rejected. The variants that start with `Line` apply to the text format (version
+/// 1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProxyError {
     #[error(

@@ -9,7 +9,9 @@ use super::*;
 /// The address block for 192.0.2.1:50123 to 198.51.100.2:1883.
 const TCP4_ADDRESSES: [u8; 12] = [192, 0, 2, 1, 198, 51, 100, 2, 0xc3, 0xcb, 0x07, 0x5b];
 
-/// Builds a version 2 header with the correct length field.
+/// Builds a version 2 header with the correct length field. `command` is 0x20 for LOCAL or 0x21 for
+/// PROXY. `family` has the address family in its high nibble (1 IPv4, 2 IPv6, 3 Unix) and the
+/// transport in its low nibble (1 stream, 2 datagram).
 fn binary_header(command: u8, family: u8, body: &[u8]) -> Vec<u8> {
     let length = u16::try_from(body.len()).unwrap().to_be_bytes();
     [SIGNATURE, &[command, family], &length, body].concat()
@@ -29,6 +31,8 @@ fn with_fields(fields: &[&[u8]]) -> Vec<u8> {
     )
 }
 
+/// Builds the TLS field. The flags are 1 for TLS, and 2 or 4 for a client certificate; a result of
+/// 0 means verified. Nested field 0x22 is the common name.
 fn tls_tlv(client_flags: u8, verify_result: u32, fields: &[&[u8]]) -> Vec<u8> {
     let value = [
         &[client_flags],
@@ -45,6 +49,7 @@ fn write_checksum(header: &mut [u8], offset: usize) {
     header[offset..offset + 4].copy_from_slice(&checksum);
 }
 
+/// Parses both addresses; an empty string stands for none.
 fn addresses(source: &str, destination: &str) -> (Option<SocketAddr>, Option<SocketAddr>) {
     let parse = |text: &str| (!text.is_empty()).then(|| text.parse().unwrap());
     (parse(source), parse(destination))

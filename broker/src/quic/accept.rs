@@ -1,5 +1,5 @@
 //! Accepts a QUIC connection: completes the handshake, waits for the first stream, and hands the
-//! connection to a reactor through a socket pair.
+//! connection to a reactor (MQTT event-loop thread) through a socket pair.
 
 use std::io;
 use std::os::unix::net::UnixStream;

@@ -1,5 +1,6 @@
-//! Bridges one client's QUIC streams to the Unix socket through which a reactor serves it. Holds
-//! the state shared by the uplink (client to reactor), downlink and data stream tasks.
+//! Bridges one client's QUIC streams to the Unix socket through which a reactor (MQTT event-loop
+//! thread) serves it. Holds the state shared by the uplink (client to reactor), downlink and data
+//! stream tasks.
 //!
 //! The client's first stream is the control stream; any further streams are data streams.
 
@@ -190,7 +191,7 @@ impl Bridge {
     ) -> Result<usize, UplinkClosed> {
         // The lock is fair, so streams take turns at packet boundaries.
         let mut uplink = self.uplink.lock().await;
-        let (consumed, stop) = {
+        let (consumed, error) = {
             let mut guard = self.lock_streams();
             let queues = guard.get().ok_or(UplinkClosed)?;
             let result = split_packets(bytes, self.limits.max_packet_bytes, |frame, _| {
@@ -200,7 +201,7 @@ impl Bridge {
             result
         };
         uplink.write(&bytes[..consumed]).await?;
-        match stop {
+        match error {
             None => Ok(consumed),
             Some(SplitError::Refused(violation)) => {
                 Err(uplink.inject_protocol_error(&violation).await)

@@ -1,4 +1,5 @@
-//! The task that serves one QUIC data stream: it forwards the client's packets to the reactor and
+//! The task that serves one QUIC data stream, which is any stream after the client's first (the
+//! control stream). It forwards the client's packets to the reactor (MQTT event-loop thread) and
 //! writes the packets queued for the stream.
 
 use std::pin::pin;

@@ -95,10 +95,12 @@ impl Demux {
         }
         match packet_type {
             3 => self.on_publish(source, frame),
+            // PUBACK or PUBCOMP.
             4 | 7 => {
                 self.on_delivery_done(frame.body);
                 Ok(())
             }
+            // A PUBREC that rejects the message.
             5 if is_failure_ack(frame.body) => {
                 self.on_delivery_done(frame.body);
                 Ok(())
@@ -116,7 +118,7 @@ impl Demux {
     }
 
     fn on_publish(&mut self, source: StreamRef, frame: Frame<'_>) -> Result<(), StreamViolation> {
-        // The reactor reports malformed packets.
+        // Malformed packets are reported later, by the broker's own decoder.
         let Ok(Packet::Publish(publish)) = decode(self.version, frame) else {
             return Ok(());
         };
@@ -172,6 +174,7 @@ impl Demux {
         let Some(id) = packet_id(frame.body) else {
             return StreamRef::Control;
         };
+        // 3 PUBLISH, 4 PUBACK, 5 PUBREC, 6 PUBREL, 7 PUBCOMP, 9 SUBACK, 11 UNSUBACK.
         match frame.first_byte >> 4 {
             3 => self.route_message(frame),
             4 | 7 | 9 | 11 => self.complete_request(id),

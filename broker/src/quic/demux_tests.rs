@@ -1,4 +1,8 @@
-//! Tests of how MQTT packets are routed to the control and data streams of a QUIC connection.
+//! Tests of how MQTT packets are routed to the control stream (the client's first) and the data
+//! streams of a QUIC connection.
+//!
+//! Raw packets start with 0x40 PUBACK, 0x50 PUBREC, 0x62 PUBREL, 0x70 PUBCOMP, 0x90 SUBACK, 0xa2
+//! UNSUBSCRIBE, 0xb0 UNSUBACK, 0xd0 PINGRESP or 0xe0 DISCONNECT.
 
 use std::num::NonZeroU16;
 
@@ -106,7 +110,7 @@ impl Demux {
             let requests = self
                 .requests
                 .values()
-                .filter(|requests| **requests == target);
+                .filter(|request_stream| **request_stream == target);
             assert_eq!(requests.count(), stream.pending_requests);
             let deliveries = self
                 .deliveries

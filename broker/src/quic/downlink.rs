@@ -1,6 +1,6 @@
-//! The reactor-to-client half of a QUIC bridge: reads MQTT bytes from the reactor's socket and
-//! writes them to the control stream or, once there are data streams, to the stream that each
-//! packet belongs to.
+//! The broker-to-client half of a QUIC bridge: reads MQTT bytes from the socket of a reactor
+//! (event-loop thread) and writes them to the control stream (the client's first) or, once the
+//! client has opened further data streams, to the stream that each packet belongs to.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,5 +1,5 @@
 //! A QUIC listener: a dedicated thread and Tokio runtime that accept connections and bridge them to
-//! the reactors.
+//! the reactors (MQTT event-loop threads).
 
 use std::io;
 use std::net::UdpSocket;

@@ -39,7 +39,7 @@ impl ControlPlane for NoCluster {
 /// Broker state with one listener, which has no certificate and so answers no client.
 fn broker_state() -> Arc<Shared> {
     let listener = ListenerConfig {
-        name: "some.name".to_owned(),
+        name: "quic.test".to_owned(),
         bind: ([127, 0, 0, 1], 0).into(),
         max_connections: 1,
         max_connect_rate: None,

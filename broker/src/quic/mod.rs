@@ -1,5 +1,5 @@
-//! MQTT over QUIC. Each QUIC connection is bridged to a reactor through a Unix socket pair, so
-//! reactors treat it like a TCP connection.
+//! MQTT over QUIC. Each QUIC connection is bridged through a Unix socket pair to a reactor
+//! (event-loop thread), which treats it like a TCP connection.
 //!
 //! ```text
 //!                  QuicListener: a thread, a runtime, an endpoint

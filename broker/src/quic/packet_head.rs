@@ -15,8 +15,9 @@ pub(super) fn connect_version(bytes: &[u8]) -> Option<Version> {
     let body = match split(bytes, usize::MAX).ok()? {
         Split::Complete { frame, .. } => frame.body,
         Split::Partial { total: Some(_) } => {
-            let length = bytes.iter().skip(1).position(|byte| byte & 0x80 == 0)?;
-            &bytes[length + 2..]
+            // Skip the first byte and the variable-length Remaining Length field.
+            let last_length_byte = bytes.iter().skip(1).position(|byte| byte & 0x80 == 0)?;
+            &bytes[last_length_byte + 2..]
         }
         Split::Partial { total: None } => return None,
     };

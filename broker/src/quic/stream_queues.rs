@@ -1,5 +1,6 @@
-//! Bounded outgoing queues for the data streams of one QUIC connection. A full queue blocks the
-//! sender, which applies backpressure to the reactor.
+//! Bounded outgoing queues for the data streams of one QUIC connection, which are all streams but
+//! the first (the control stream). A full queue blocks the sender, which applies backpressure to
+//! the reactor (MQTT event-loop thread).
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -23,6 +24,7 @@ const PUBLISH_TYPE: u8 = 3;
 
 /// The queues, allocated on first use because most clients open no data stream.
 pub(super) enum LazyStreamQueues {
+    /// No data stream has been opened. Holds the future `StreamQueues::stream_guard`.
     Unused(mpsc::Sender<Infallible>),
     Active(Box<StreamQueues>),
     Closed,

@@ -1,5 +1,6 @@
-//! The client-to-reactor half of a QUIC bridge: merges the client's streams into the reactor's
-//! socket, interleaving them only at MQTT packet boundaries.
+//! The client-to-broker half of a QUIC bridge: merges the client's control stream (its first) and
+//! data streams into the socket of a reactor (event-loop thread), interleaving them only at MQTT
+//! packet boundaries.
 
 use std::sync::Arc;
 use std::{fmt, io};

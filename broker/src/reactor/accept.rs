@@ -16,7 +16,7 @@ use crate::deadlines::Timer;
 use crate::mailbox::AcceptedSocket;
 use crate::token_bucket::TokenBucket;
 
-/// A listening TCP socket polled by one reactor.
+/// A listening TCP socket polled by one reactor (broker thread).
 #[derive(Debug)]
 pub(crate) struct ListenerSocket {
     pub(crate) socket: TcpListener,
@@ -146,7 +146,10 @@ impl Reactor {
         connect_deadline: MonotonicTime,
     ) -> bool {
         let shared = &self.shared;
-        let layers = match shared.listeners[config_index].layers_plan(self.now).build() {
+        let layers = match shared.listeners[config_index]
+            .layers_builder(self.now)
+            .build()
+        {
             Ok(layers) => layers,
             Err(error) => {
                 tracing::warn!(%error, "failed to create TLS session");
@@ -155,7 +158,7 @@ impl Reactor {
         };
         socket.set_nodelay();
         shared.metrics.connections.fetch_add(1, Ordering::Relaxed);
-        let has_handshake = shared.listeners[config_index].needs_tls_handshake();
+        let needs_tls_handshake = shared.listeners[config_index].needs_tls_handshake();
         let connection = Connection {
             key: ConnectionKey::NONE,
             listener: config_index as u16,
@@ -174,7 +177,7 @@ impl Reactor {
             is_half_closed: false,
             has_failed: false,
         };
-        match has_handshake {
+        match needs_tls_handshake {
             // Handshakes are CPU-intensive, so spread them over the reactors. Other connections are
             // cheap to keep here until their CONNECT determines the reactor.
             true => self.assign_round_robin(connection),

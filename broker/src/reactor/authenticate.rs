@@ -1,5 +1,6 @@
 //! Authenticates a connecting client by certificate, password or MQTT 5 enhanced authentication (an
-//! exchange of AUTH packets). On success the client proceeds to claim its client ID.
+//! exchange of AUTH packets). On success, this node goes on to claim ownership of the client ID in
+//! the cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -60,7 +61,7 @@ impl Reactor {
         }
     }
 
-    /// Queues the password for the checker thread, whose result arrives through the mailbox.
+    /// Queues the password for the checker thread, which sends the result back as an event.
     fn start_password_check(
         &mut self,
         key: ConnectionKey,
@@ -212,8 +213,8 @@ impl Reactor {
         }
     }
 
-    /// Reports `ServerBusy` if the password check was too slow; otherwise the client was, and is
-    /// dropped.
+    /// Refuses the client with `ServerBusy` if the password check timed out. If the client was too
+    /// slow in an AUTH exchange, drops the connection.
     pub(super) fn on_authentication_timeout(&mut self, key: ConnectionKey) {
         match self.take_authenticating(key) {
             Some(Authenticating { pending, stage }) if stage.is_password() => {

@@ -1,5 +1,5 @@
-//! Enforces bans and kicks issued by operators. Bans are read from the cluster view and match a
-//! client ID, an IP address or a user name.
+//! Enforces bans and kicks issued by operators. Bans are read from the view (this node's copy of
+//! the cluster state) and match a client ID, an IP address or a user name.
 
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::Epoch;
@@ -64,7 +64,8 @@ impl Reactor {
         }
     }
 
-    /// Ends the session of a kicked client, unless it has reconnected since `epoch`.
+    /// Ends the session of a kicked client, unless it has reconnected since the kick was issued.
+    /// `epoch` identifies the connection that was kicked; each later one has a higher epoch.
     pub(super) fn on_kicked(&mut self, client: &ClientId, epoch: Epoch) {
         if let Some(session) = self.sessions.find(client)
             && self.sessions[session].epoch <= epoch

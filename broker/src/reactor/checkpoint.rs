@@ -1,5 +1,8 @@
-//! Checkpoints persistent sessions: commits their message log cursors and in-flight QoS 2 state to
-//! the cluster state, so that they can resume on another node.
+//! Checkpoints persistent sessions: commits their cursors and in-flight QoS 2 state to the cluster
+//! state, so that they can resume on another node.
+//!
+//! A *cursor* is the offset up to which a session has consumed one shard of the replicated message
+//! log. Commands carry the session's *epoch*, which changes whenever a node claims the client ID.
 
 use quorate_model::mutant::Mutant;
 use quorate_model::session::{Cursor, SessionCheckpoint};
@@ -27,11 +30,13 @@ impl Reactor {
     /// Includes the session in the next periodic checkpoint.
     pub(super) fn schedule_checkpoint(&mut self, session: SessionKey) {
         let entry = &mut self.sessions[session];
-        let number = entry.session.number();
+        let session_number = entry.session.number();
         if let Some(persistent) = &mut entry.persistent
             && !std::mem::replace(&mut persistent.is_checkpoint_scheduled, true)
         {
-            self.log.scheduled_checkpoints.push((session, number));
+            self.log
+                .scheduled_checkpoints
+                .push((session, session_number));
         }
         self.arm_checkpoint_timer();
     }
@@ -43,16 +48,17 @@ impl Reactor {
         }
     }
 
-    /// Checkpoints the session in this turn, because a response to its client depends on it.
+    /// Checkpoints the session in this iteration of the event loop, because a response to its
+    /// client depends on it.
     pub(super) fn schedule_urgent_checkpoint(&mut self, session: SessionKey) {
-        let number = self.sessions.session_number(session);
-        self.log.urgent_checkpoints.push((session, number));
+        let session_number = self.sessions.session_number(session);
+        self.log.urgent_checkpoints.push((session, session_number));
     }
 
     pub(super) fn run_urgent_checkpoints(&mut self) {
-        for (session, number) in std::mem::take(&mut self.log.urgent_checkpoints) {
+        for (session, session_number) in std::mem::take(&mut self.log.urgent_checkpoints) {
             let entry = self.sessions.get(session);
-            if entry.is_some_and(|entry| entry.session.number() == number) {
+            if entry.is_some_and(|entry| entry.session.number() == session_number) {
                 self.checkpoint_session(session);
             }
         }
@@ -60,9 +66,9 @@ impl Reactor {
 
     pub(super) fn on_checkpoint_timer(&mut self) {
         self.log.is_checkpoint_timer_armed = false;
-        for (session, number) in std::mem::take(&mut self.log.scheduled_checkpoints) {
+        for (session, session_number) in std::mem::take(&mut self.log.scheduled_checkpoints) {
             let entry = self.sessions.get_mut(session);
-            let entry = entry.filter(|entry| entry.session.number() == number);
+            let entry = entry.filter(|entry| entry.session.number() == session_number);
             let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
                 continue;
             };
@@ -98,15 +104,16 @@ impl Reactor {
     /// a cursor still trails the read offset, so that another checkpoint will be needed.
     fn checkpoint_session(&mut self, session: SessionKey) -> bool {
         let entry = &mut self.sessions[session];
-        let number = entry.session.number();
+        let session_number = entry.session.number();
         let (client, epoch) = (entry.session.client_id().clone(), entry.epoch);
         let Some(persistent) = &mut entry.persistent else {
             return false;
         };
         let read_offsets = persistent.next_offsets(&self.log.dispatched);
-        let (checkpoint_id, mut cursors) = entry.session.checkpoint(&read_offsets);
+        let (checkpoint_seq, mut cursors) = entry.session.checkpoint(&read_offsets);
         persistent.carry_over_sent_offsets(&mut cursors);
         for (cursor, read_offset) in cursors.iter_mut().zip(&read_offsets) {
+            // Mutants are deliberate bugs that tests enable.
             if self.shared.is_mutant(Mutant::EarlyCheckpoint) {
                 cursor.next = read_offset.next();
             }
@@ -123,7 +130,7 @@ impl Reactor {
         };
         if checkpoint != persistent.last_checkpoint {
             persistent.last_checkpoint.clone_from(&checkpoint);
-            persistent.last_checkpoint_seq = checkpoint_id;
+            persistent.last_checkpoint_seq = checkpoint_seq;
             let command = Command::CommitCursors {
                 client,
                 epoch,
@@ -131,8 +138,8 @@ impl Reactor {
             };
             let continuation = Continuation::Checkpoint {
                 session,
-                session_number: number,
-                checkpoint_seq: checkpoint_id,
+                session_number,
+                checkpoint_seq,
             };
             self.propose(command, continuation);
         }
@@ -143,33 +150,34 @@ impl Reactor {
     pub(super) fn on_checkpoint_result(
         &mut self,
         session: SessionKey,
-        number: SessionNumber,
-        checkpoint_id: u32,
+        session_number: SessionNumber,
+        checkpoint_seq: u32,
         reply: Option<&Reply>,
     ) {
         let entry = self.sessions.get_mut(session);
-        let entry = entry.filter(|entry| entry.session.number() == number);
+        let entry = entry.filter(|entry| entry.session.number() == session_number);
         let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
             return;
         };
         if reply != Some(&Reply::Done) {
-            // The epoch or incarnation has changed. Clearing the last checkpoint forces a new one.
+            // The session's epoch has changed, or this node has rejoined the cluster. Clearing the
+            // last checkpoint forces a new one.
             persistent.last_checkpoint.cursors.clear();
             return self.schedule_checkpoint(session);
         }
-        let is_committed = |release: &mut PendingPubcomp| release.checkpoint_seq <= checkpoint_id;
+        let is_committed = |release: &mut PendingPubcomp| release.checkpoint_seq <= checkpoint_seq;
         let released: Vec<PendingPubcomp> = persistent
             .pending_pubcomps
             .extract_if(.., is_committed)
             .collect();
-        let output = self.drive_session(session, Input::CheckpointCommitted(checkpoint_id));
+        let output = self.drive_session(session, Input::CheckpointCommitted(checkpoint_seq));
         self.on_session_output(session, output);
         for PendingPubcomp {
             ack_token, reason, ..
         } in released
         {
             let entry = self.sessions.get(session);
-            if entry.is_some_and(|entry| entry.session.number() == number) {
+            if entry.is_some_and(|entry| entry.session.number() == session_number) {
                 self.release_in_log(session, ack_token, reason);
             }
         }
@@ -251,7 +259,8 @@ impl Reactor {
         self.propose_for_session(session, leave, Continuation::Nothing);
     }
 
-    /// A reclaim marks the client as connected, so mark it as offline again if it is.
+    /// Called after this node has claimed the session again, which marks the client as connected.
+    /// Marks it as offline again if it has no connection.
     pub(super) fn leave_session_after_reclaim(&mut self, session: SessionKey) {
         let entry = &mut self.sessions[session];
         if let Some(persistent) = &mut entry.persistent {

@@ -1,5 +1,5 @@
-//! Closes connections, removes sessions and drains the reactor for shutdown. Also runs the
-//! reactor's timers, including keep-alive and session expiry.
+//! Closes connections, removes sessions and drains the reactor (broker thread) for shutdown. Also
+//! runs the reactor's timers, including keep-alive and session expiry.
 
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -107,7 +107,7 @@ impl Reactor {
     }
 
     pub(super) fn decrement_connection_counts(&self, connection: &Connection) {
-        // QUIC listeners count their own connections.
+        // Bridged sockets belong to QUIC listeners, which count their own connections.
         if !connection.socket.is_bridge() {
             self.shared.listeners[usize::from(connection.listener)].remove_connection();
         }
@@ -122,18 +122,18 @@ impl Reactor {
         self.set_session_connection(session, None);
         let entry = &mut self.sessions[session];
         entry.reauthentication = None;
-        let number = self.sessions.session_number(session);
+        let session_number = self.sessions.session_number(session);
         let output = self.drive_session(session, Input::Closed);
         self.on_session_output(session, output);
         let entry = self.sessions.get(session);
-        if entry.is_some_and(|entry| entry.session.number() == number) {
+        if entry.is_some_and(|entry| entry.session.number() == session_number) {
             self.tick_session(session);
         }
     }
 
     /// Runs the session's due timeouts and schedules its next timer.
     pub(super) fn tick_session(&mut self, session: SessionKey) {
-        let number = self.sessions.session_number(session);
+        let session_number = self.sessions.session_number(session);
         let connection = self.sessions[session].connection;
         let connection = connection.and_then(|key| self.connection(key));
         if let Some(connection) =
@@ -145,7 +145,7 @@ impl Reactor {
         }
         loop {
             let entry = self.sessions.get(session);
-            let Some(entry) = entry.filter(|entry| entry.session.number() == number) else {
+            let Some(entry) = entry.filter(|entry| entry.session.number() == session_number) else {
                 return;
             };
             if entry.session.next_timeout() > self.now {
@@ -161,9 +161,9 @@ impl Reactor {
     pub(super) fn arm_session_timer(&mut self, session: SessionKey) {
         let entry = &mut self.sessions[session];
         if let Some(deadline) = entry.arm_timer(self.now) {
-            let number = entry.session.number();
+            let session_number = entry.session.number();
             self.deadlines
-                .add(deadline, Timer::session(session, number));
+                .add(deadline, Timer::session(session, session_number));
         }
     }
 
@@ -185,8 +185,10 @@ impl Reactor {
                     }
                     Timer::ResumeMerge(key, _) => {
                         let entry = self.sessions.get(key);
-                        let number = entry.map(|entry| entry.session.number());
-                        if number.is_some_and(|number| timer == Timer::resume_merge(key, number)) {
+                        let session_number = entry.map(|entry| entry.session.number());
+                        if session_number.is_some_and(|session_number| {
+                            timer == Timer::resume_merge(key, session_number)
+                        }) {
                             self.on_merge_timeout(key);
                         }
                     }
@@ -229,7 +231,8 @@ impl Reactor {
         }
     }
 
-    /// Removes an ended session and its subscriptions, and releases its claim in the cluster.
+    /// Removes an ended session and its subscriptions, and gives up this node's ownership of the
+    /// client ID.
     pub(super) fn remove_session(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
         let entry = &mut self.sessions[session];
         let cost = match entry.persistent {
@@ -246,11 +249,11 @@ impl Reactor {
         let sessions = &self.shared.metrics.sessions;
         sessions.fetch_sub(1, Ordering::Relaxed);
         self.release_claim(&entry, will, cost);
-        let postponed = entry
+        let deferred_commands = entry
             .persistent
             .as_mut()
             .map(|persistent| &mut persistent.deferred_commands);
-        for (_, continuation) in postponed.map(std::mem::take).unwrap_or_default() {
+        for (_, continuation) in deferred_commands.map(std::mem::take).unwrap_or_default() {
             self.on_no_reply(continuation);
         }
     }

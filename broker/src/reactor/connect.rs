@@ -1,7 +1,9 @@
 //! Handles CONNECT: negotiates parameters, claims the client ID and attaches a session.
 //!
-//! A *claim* is the cluster command that makes this node the owner of a client ID; the claim with
-//! the highest epoch wins. A successful CONNACK is sent only after the claim has been granted.
+//! A *claim* is the cluster command that makes this node the owner of a client ID. Its *epoch* is
+//! the Raft index at which it committed, and the highest epoch wins. A successful CONNACK is sent
+//! only after the claim has been granted. A node that is *fenced* (its lease may have expired)
+//! refuses all clients.
 
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
@@ -91,6 +93,7 @@ impl Reactor {
                 self.refuse_banned(key, connect.version);
             }
             Ok(mut params) => {
+                // Mutants are deliberate bugs that tests enable.
                 if shared.is_mutant(Mutant::LateSessionExpiry) {
                     params.session_expiry_s = params.session_expiry_s.saturating_mul(10);
                 }
@@ -435,9 +438,9 @@ impl Reactor {
         } = grant;
         let PendingConnect {
             params,
-            connect_seq: connect_number,
+            connect_seq,
             user,
-            final_auth_data: auth_data,
+            final_auth_data,
             ..
         } = pending;
         let has_will = params.will.is_some();
@@ -465,7 +468,7 @@ impl Reactor {
             output: &mut connection.output,
             pool: &mut self.scratch.outputs,
         };
-        let connack = params.connack(session_present, auth_data.as_deref(), limits);
+        let connack = params.connack(session_present, final_auth_data.as_deref(), limits);
         outbox.send(&Packet::ConnAck(connack));
         let session = match resumed_session {
             Some(session) => {
@@ -474,8 +477,8 @@ impl Reactor {
                 session
             }
             None => {
-                let number = self.shared.allocate_session_number();
-                let session = Session::open(params, number, self.now);
+                let session_number = self.shared.allocate_session_number();
+                let session = Session::open(params, session_number, self.now);
                 let sessions = &self.shared.metrics.sessions;
                 sessions.fetch_add(1, Ordering::Relaxed);
                 self.sessions.insert(session, epoch, user)
@@ -487,7 +490,7 @@ impl Reactor {
         let entry = &mut self.sessions[session];
         entry.set_epoch(epoch);
         entry.has_stored_will = has_will;
-        entry.connect_seq = connect_number;
+        entry.connect_seq = connect_seq;
         if let Some(session_grant) = session_grant {
             self.restore_session(session, session_grant);
         }

@@ -1,5 +1,5 @@
-//! Passes messages to the other reactors of this node, batched so that a mailbox is not locked for
-//! every message.
+//! Passes messages to the other reactors (broker threads) of this node. They are batched per turn
+//! of the event loop, so that the receiver's mailbox (event queue) is not locked for every message.
 
 use std::mem;
 

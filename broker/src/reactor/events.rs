@@ -1,4 +1,5 @@
-//! Handles the events that other threads put into a reactor's mailbox.
+//! Handles the events that other threads put into the mailbox (event queue) of a reactor (broker
+//! thread).
 
 use quorate_mqtt::reason::ReasonCode;
 
@@ -64,6 +65,7 @@ impl Reactor {
                 epoch,
                 done: _guard,
             } => {
+                // Another node now owns the client. Epochs order the owners of a client ID.
                 self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
                 self.on_takeover(client, epoch);
             }
@@ -77,7 +79,7 @@ impl Reactor {
                 self.flush_before_takeover(&client, |local_epoch| local_epoch <= epoch);
                 self.on_handover_requested(&client, epoch);
             }
-            ReactorEvent::HandoverDone(client) => self.on_handover_complete(&client),
+            ReactorEvent::HandoverDone(client) => self.on_handover_done(&client),
             ReactorEvent::Describe {
                 client,
                 detailed: include_filters,

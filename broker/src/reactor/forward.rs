@@ -1,8 +1,9 @@
-//! Forwards published messages to the peers that have matching subscribers.
+//! Forwards published messages to the peers (other nodes) that have matching subscribers.
 //!
-//! Destinations come from the routes in the cluster view, with one node chosen for each
-//! shared-subscription group. Messages are collected into one batch per peer and sent at the end of
-//! the reactor's turn.
+//! Destinations come from the *routes* in the *view*, this node's copy of the cluster state. A
+//! route maps a topic filter to a node, or to the message log that persistent sessions read. One
+//! node is chosen for each shared-subscription group. Messages are collected into one batch per
+//! peer and sent at the end of each *turn* of the reactor's event loop.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -87,7 +88,7 @@ pub(super) struct Destinations {
     /// The message must be logged, but the log's disk is full.
     pub(super) is_log_full: bool,
     /// The destinations are unknown because there is no cluster view, as happens briefly while a
-    /// core rejoins.
+    /// core (a Raft member) rejoins.
     pub(super) is_unknown: bool,
 }
 
@@ -259,6 +260,7 @@ impl Forwarding {
                     CachedRoute::Group { nodes, .. } if nodes.is_empty() => continue,
                     CachedRoute::Group { filter, nodes, .. } => (filter, nodes),
                 };
+                // A mutant is a deliberate bug that tests enable.
                 if shared.is_mutant(Mutant::SharedPerNode) {
                     for node in nodes {
                         destinations.add_node(*node).push(filter.clone());

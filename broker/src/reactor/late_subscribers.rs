@@ -31,6 +31,7 @@ impl Reactor {
         let topic = topic_name.as_str();
         let mut retained = None;
         shared
+            // Read the committed message from this node's copy of the cluster state.
             .control
             .view(&mut |view| retained = view.retained(topic_name).cloned());
         let message = retained.map(|retained| retained.message);

@@ -1,7 +1,8 @@
-//! Appends published messages to the message log, from which persistent sessions read.
+//! Appends published messages to the replicated message log, from which persistent sessions read.
 //!
-//! All messages of one client go to one shard, in order. A retained message is appended only after
-//! its retain command has been decided, and later appends to that shard queue behind it.
+//! The log is split into shards. All messages of one client go to one shard, in order. A retained
+//! message is appended only after the cluster has answered the command that retains it, and later
+//! appends to that shard queue behind it.
 //!
 //! The log deduplicates a persistent client's QoS 2 messages by packet ID. A *release* entry ends
 //! that deduplication when the client may reuse the ID.
@@ -49,7 +50,7 @@ pub(crate) struct AppendSlot {
     sequence: u64,
 }
 
-/// One shard's entries that wait, in order, behind an undecided retained message.
+/// One shard's entries that wait, in order, behind a message whose retain command is in flight.
 #[derive(Debug, Default)]
 pub(super) struct AppendQueue {
     /// Sequence number of the entry at the front.
@@ -111,8 +112,8 @@ impl AppendQueue {
 }
 
 impl LogState {
-    /// Queues a retained message until its retain command is decided. A session that subscribes in
-    /// the meantime, and so does not find it retained, then receives it from the log.
+    /// Queues a retained message until its retain command has completed. A session that subscribes
+    /// in the meantime, and so does not find it retained, then receives it from the log.
     pub(super) fn queue_retained_append(
         &mut self,
         message: &MessageRef<'_>,
@@ -165,6 +166,7 @@ impl Reactor {
             }),
             _ => None,
         };
+        // A mutant is a deliberate bug that tests enable.
         let shard_key = match self.shared.is_mutant(Mutant::ShardByTopic) {
             true => message.topic.bytes().map(u64::from).sum(),
             false => message
@@ -183,8 +185,9 @@ impl Reactor {
         message.memory_size() <= MAX_MESSAGE_BYTES
     }
 
-    /// Appends a message that has a log route at `view_revision`, behind any queued entries. Pauses
-    /// the publisher if the queue or the shard's writer is full.
+    /// Appends a message behind any queued entries. `view_revision` is the revision of the cluster
+    /// state at which its topic was routed to the log. Pauses the publisher if the queue or the
+    /// shard's writer is full.
     pub(super) fn append_to_log(
         &mut self,
         message: &MessageRef<'_>,
@@ -278,8 +281,8 @@ impl Reactor {
             })
     }
 
-    /// Updates the ID's epoch, since the session may have been reclaimed while the entry was
-    /// queued.
+    /// Updates the ID's ownership epoch, which changes if this node claimed the session again while
+    /// the entry was queued.
     fn with_current_epoch(&self, id: PublishId, session: Option<SessionKey>) -> PublishId {
         let entry = session.and_then(|session| self.sessions.get(session));
         let persistent = entry.and_then(|entry| Some((entry.epoch, entry.persistent.as_ref()?.id)));
@@ -291,8 +294,8 @@ impl Reactor {
         }
     }
 
-    /// Marks an append as ready once its retain command has been decided, and writes all ready
-    /// entries at the front of the queue.
+    /// Marks an append as ready once its retain command has completed, and writes all ready entries
+    /// at the front of the queue.
     pub(super) fn unblock_append(&mut self, slot: AppendSlot) {
         let shard = usize::from(slot.shard);
         let queue = &mut self.log.append_queues[shard];
@@ -347,7 +350,7 @@ impl Reactor {
         reason: ReasonCode,
     ) {
         let (client_shard, entry) = (self.client_shard(session), &mut self.sessions[session]);
-        let (number, epoch) = (entry.session.number(), entry.epoch);
+        let (session_number, epoch) = (entry.session.number(), entry.epoch);
         let persistent = entry.persistent.as_mut();
         let session_id = persistent.and_then(|persistent| {
             let is_logged = persistent.unreleased.remove(&ack_token.packet_id());
@@ -364,7 +367,7 @@ impl Reactor {
         };
         let waiter = LogWaiter::Release {
             session,
-            session_number: number,
+            session_number,
             ack_token,
         };
         let id = PublishId { unreleased, epoch };
@@ -399,6 +402,7 @@ impl Reactor {
         queue.is_full()
     }
 
+    /// Passes the release to the shard's writer. Returns whether the client should be paused.
     fn write_release(&self, shard: u8, id: PublishId, waiter: Option<LogWaiter>) -> bool {
         let session = waiter.and_then(|waiter| match waiter {
             LogWaiter::Release { session, .. } => Some(session),
@@ -425,11 +429,11 @@ impl Reactor {
                 LogWaiter::Message(ack_id) => self.reject_pending_publish(ack_id),
                 LogWaiter::Release {
                     session,
-                    session_number: number,
+                    session_number,
                     ack_token,
                 } => {
                     let entry = self.sessions.get(session);
-                    if entry.is_some_and(|entry| entry.session.number() == number) {
+                    if entry.is_some_and(|entry| entry.session.number() == session_number) {
                         let input = match is_written {
                             true => Input::ReleaseCommitted(ack_token),
                             // The client retransmits its PUBREL after reconnecting.

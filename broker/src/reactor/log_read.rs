@@ -27,7 +27,7 @@ use crate::persistent_session::ReadState;
 use crate::routing::{LogOrigin, Recipients, Target};
 use crate::session_table::SessionKey;
 
-/// Bounds the work of one reactor turn. The rest of a catch-up response is read again.
+/// Bounds the work of one turn of the event loop. The rest of a catch-up response is read again.
 const MAX_CATCH_UP_DELIVERIES: usize = 32_768;
 
 /// A reactor's state for reading, appending to and checkpointing the message log.
@@ -40,6 +40,7 @@ pub(super) struct LogState {
     joining: Vec<Vec<(SessionKey, SessionNumber)>>,
     /// Sessions that lag behind the tail, by shard.
     catch_up: Vec<CatchUpQueue<SessionKey>>,
+    /// Sessions that wait for a message they published to come back through the log.
     pub(super) echoes: Echoes,
     /// Appends held back to preserve their order, by shard.
     pub(super) append_queues: Vec<AppendQueue>,
@@ -54,7 +55,8 @@ pub(super) struct LogState {
     postponed_reads: Vec<(SessionKey, SessionNumber)>,
     /// Connects that wait until the log's end offsets are known.
     pub(super) awaiting_log_ends: Vec<ConnectionKey>,
-    /// Read results held back while this node is fenced, when other nodes may own its sessions.
+    /// Read results held back while this node is fenced: its lease may have expired, so other nodes
+    /// may own its sessions.
     pub(super) withheld_events: Vec<ReactorEvent>,
     /// Connects that wait for another node to hand over their session.
     pub(super) awaiting_handover: Vec<(ClientId, ConnectionKey)>,
@@ -99,8 +101,8 @@ impl Reactor {
         }
     }
 
-    /// Restarts the session's reads after a reclaim, so that they require a core that has applied
-    /// the new claim.
+    /// Restarts the session's reads after this node has claimed the session again, so that they are
+    /// served only by a core (a node that stores the log) that has applied the new claim.
     pub(super) fn restart_log_reads(&mut self, session: SessionKey) {
         if let Some(persistent) = &mut self.sessions[session].persistent {
             let read_offsets = persistent.next_offsets(&self.log.dispatched);
@@ -117,11 +119,11 @@ impl Reactor {
     /// Moves a stopped reader to the tail if it is close enough, or else to the catch-up queue.
     fn continue_shard_read(&mut self, session: SessionKey, shard: u8) {
         let entry = &mut self.sessions[session];
-        let (number, claimed_at) = (entry.session.number(), entry.epoch.revision());
+        let (session_number, claimed_at) = (entry.session.number(), entry.epoch.revision());
         if self.log.delivering_shard == Some(shard) {
             // The session may have skipped a message of the current batch, so it must not join
             // midway.
-            return self.log.postponed_reads.push((session, number));
+            return self.log.postponed_reads.push((session, session_number));
         }
         let is_connected = entry.connection.is_some();
         let Some(persistent) = entry.persistent.as_mut().filter(|_| is_connected) else {
@@ -138,7 +140,7 @@ impl Reactor {
         let tail = &self.shared.log.shards()[usize::from(shard)].tail;
         if tail.is_near(next) {
             *read_state = ReadState::JoiningTail(next);
-            self.log.joining[usize::from(shard)].push((session, number));
+            self.log.joining[usize::from(shard)].push((session, session_number));
             if let Some(request) = tail.join(next, claimed_at) {
                 self.shared.send_tail_fetch(shard, request);
             }
@@ -189,10 +191,10 @@ impl Reactor {
         let dispatched = batch.tail_offset.max(self.log.dispatched[shard]);
         self.log.dispatched[shard] = dispatched;
         let tail = &self.shared.log.shards()[shard].tail;
-        let (mut merged, mut lagging) = (Vec::new(), Vec::new());
-        for (session, number) in std::mem::take(&mut self.log.joining[shard]) {
+        let (mut completed_merges, mut lagging) = (Vec::new(), Vec::new());
+        for (session, session_number) in std::mem::take(&mut self.log.joining[shard]) {
             let entry = self.sessions.get_mut(session);
-            let entry = entry.filter(|entry| entry.session.number() == number);
+            let entry = entry.filter(|entry| entry.session.number() == session_number);
             let Some(entry) = entry else { continue };
             let claimed_at = entry.epoch.revision();
             let Some(persistent) = &mut entry.persistent else {
@@ -209,13 +211,13 @@ impl Reactor {
                     false => _ = tail.join(next, claimed_at),
                 }
                 if merge.is_complete() {
-                    merged.push((session, number));
+                    completed_merges.push((session, session_number));
                 }
-                self.log.joining[shard].push((session, number));
+                self.log.joining[shard].push((session, session_number));
                 continue;
             }
             if !batch.covers(next, claimed_at) {
-                self.log.joining[shard].push((session, number));
+                self.log.joining[shard].push((session, session_number));
                 tail.join(next, claimed_at);
                 continue;
             }
@@ -234,20 +236,20 @@ impl Reactor {
             // The responding core may lag behind others, so the session is not yet known to be at
             // the tail.
             persistent.read_states[shard] = ReadState::JoiningTail(reached);
-            self.log.joining[shard].push((session, number));
+            self.log.joining[shard].push((session, session_number));
         }
         for (session, next) in lagging {
             self.queue_catch_up(session, batch.shard, next);
         }
-        for (session, number) in merged {
+        for (session, session_number) in completed_merges {
             let entry = self.sessions.get(session);
-            if entry.is_some_and(|entry| entry.session.number() == number) {
+            if entry.is_some_and(|entry| entry.session.number() == session_number) {
                 self.flush_resume_merge(session);
             }
         }
-        for (session, number) in std::mem::take(&mut self.log.postponed_reads) {
+        for (session, session_number) in std::mem::take(&mut self.log.postponed_reads) {
             let entry = self.sessions.get(session);
-            if entry.is_some_and(|entry| entry.session.number() == number) {
+            if entry.is_some_and(|entry| entry.session.number() == session_number) {
                 self.continue_shard_read(session, batch.shard);
             }
         }
@@ -264,27 +266,27 @@ impl Reactor {
         let Some(logged) = self.decode_logged(batch.shard, fetched) else {
             return;
         };
-        let mut routed = std::mem::take(&mut self.scratch.routed);
+        let mut recipients = std::mem::take(&mut self.scratch.recipients);
         self.shared.router().route_from_log(
             &logged.message,
             logged.origin,
             self.number,
             &mut self.router_cache,
             &mut self.sessions,
-            &mut routed,
+            &mut recipients,
         );
-        self.deliver_to_tail_readers(batch, &logged, &mut routed);
-        self.scratch.routed = routed;
+        self.deliver_to_tail_readers(batch, &logged, &mut recipients);
+        self.scratch.recipients = recipients;
     }
 
     fn deliver_to_tail_readers(
         &mut self,
         batch: &TailBatch,
         logged: &LoggedMessage<'_>,
-        routed: &mut Recipients,
+        recipients: &mut Recipients,
     ) {
         let (shard, offset) = (usize::from(batch.shard), logged.stamp.position.offset);
-        for target in routed.targets.drain(..) {
+        for target in recipients.targets.drain(..) {
             let entry = &mut self.sessions[target.session];
             let claimed_at = entry.epoch.revision();
             let Some(persistent) = &mut entry.persistent else {
@@ -383,7 +385,7 @@ impl Reactor {
             })
         });
         let (mut end, mut deliveries) = (response.next, 0);
-        let mut routed = std::mem::take(&mut self.scratch.routed);
+        let mut recipients = std::mem::take(&mut self.scratch.recipients);
         for fetched in response.messages() {
             if readers.is_empty() || deliveries >= MAX_CATCH_UP_DELIVERIES {
                 end = fetched.offset;
@@ -398,9 +400,9 @@ impl Reactor {
                 (self.number, &readers),
                 &mut self.router_cache,
                 &mut self.sessions,
-                &mut routed,
+                &mut recipients,
             );
-            for target in routed.targets.drain(..) {
+            for target in recipients.targets.drain(..) {
                 let session = target.session;
                 if fetched.offset < readers[&session] {
                     continue;
@@ -412,7 +414,7 @@ impl Reactor {
                 }
             }
         }
-        self.scratch.routed = routed;
+        self.scratch.recipients = recipients;
         for (session, offset) in readers {
             if let Some(persistent) = &mut self.sessions[session].persistent {
                 persistent.read_states[index] = ReadState::catching_up(offset.max(end));

@@ -1,4 +1,4 @@
-//! Moves connections between reactors before their CONNECT is handled.
+//! Moves connections between reactors (broker threads) before their CONNECT is handled.
 //!
 //! The hash of the client ID determines a client's reactor, so a reconnecting client finds its
 //! session. A reactor that reads a CONNECT meant for another passes the connection on with the
@@ -39,7 +39,8 @@ impl Reactor {
         must_migrate
     }
 
-    /// Hands over the scheduled connections. Runs last in a turn, when nothing else refers to them.
+    /// Transfers the scheduled connections. Runs last in an iteration of the event loop, when
+    /// nothing else refers to them.
     pub(super) fn migrate_connections(&mut self) {
         for (key, owner) in std::mem::take(&mut self.migrating) {
             if self.connection(key).is_none() {

@@ -146,17 +146,23 @@ pub(crate) struct Reactor {
     deadlines: Deadlines,
     pending_subscribes: PendingSubscribes,
     pending_unsubscribes: Slab<PendingUnsubscribe>,
+    /// Subscription requests that were repeated while an earlier one was still in flight.
     repeated_requests: RepeatedRequests,
     /// Messages buffered for other reactors.
     outgoing: DispatchBuffers,
     /// Messages buffered for peers, and the publishers paused by congested peers.
     forwarding: Forwarding,
+    /// Publishes that wait for peers or the message log before they can be acknowledged.
     pending_acks: PendingAcks,
+    /// State for the message log, which stores messages for persistent sessions.
     log: LogState,
+    /// The shared subscriptions for which this reactor reads the message log.
     groups: GroupConsumers,
-    /// Clients recently claimed by other nodes, with the epoch of each claim.
+    /// Clients recently claimed by other nodes, each with its new epoch: the cluster state revision
+    /// of the claim.
     recent_takeovers: VecDeque<(ClientId, Epoch)>,
-    /// Commands to propose again when the resync retry timer fires.
+    /// Commands that register clients and routes with the cluster again (a resync), to be retried
+    /// when the retry timer fires.
     resync_retries: Vec<ResyncItem>,
     /// Wills and claim releases that wait for their client's new epoch.
     deferred_releases: Vec<DeferredRelease>,
@@ -183,14 +189,16 @@ pub(crate) struct Reactor {
     migrating: Vec<(ConnectionKey, ReactorNumber)>,
     /// Sessions whose retained-message replay waits for scan budget.
     scheduled_replays: VecDeque<(SessionKey, SessionNumber)>,
-    /// Sessions whose replay waits for a retained message to appear in the cluster view, keyed by
-    /// that message's sequence number in [`PendingRetained`](crate::pending_retained::PendingRetained).
+    /// Sessions whose replay waits for a retained message to appear in this node's copy of the
+    /// cluster state, keyed by that message's sequence number in
+    /// [`PendingRetained`](crate::pending_retained::PendingRetained).
     blocked_replays: BTreeMap<u64, Vec<(SessionKey, SessionNumber)>>,
     /// Number of retained topics that may still be scanned in this turn.
     retained_scan_budget: usize,
     /// Sessions that dropped a QoS 1 or 2 message because their queue was full.
     overflowed: Vec<(SessionKey, SessionNumber)>,
     scratch: Scratch,
+    /// The broker is shutting down, and this reactor is disconnecting its clients.
     is_draining: bool,
     /// When this reactor began to disconnect its clients for shutdown.
     drain_started_at: MonotonicTime,
@@ -202,7 +210,7 @@ struct Scratch {
     input: Vec<u8>,
     /// Input after TLS decryption.
     plaintext: Vec<u8>,
-    routed: Recipients,
+    recipients: Recipients,
     properties: Vec<u8>,
     outputs: OutputPool,
 }

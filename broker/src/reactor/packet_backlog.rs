@@ -47,6 +47,8 @@ impl Reactor {
         Barriers {
             is_fenced: self.is_fenced,
             has_unlogged_publishes: entry.persistent.is_some() && entry.session.has_unsent_acks(),
+            // An echo is a message that the session published to its own subscription and that has
+            // yet to come back through the message log.
             expects_echo: self.log.echoes.contains(session),
         }
     }
@@ -242,7 +244,8 @@ impl Reactor {
         }
     }
 
-    /// Flushes the client's connection if `is_superseded` holds for the epoch of its claim.
+    /// Flushes the backlog of the client's connection if `is_superseded` holds for its epoch, the
+    /// number that orders the owners of a client ID.
     pub(super) fn flush_before_takeover(
         &mut self,
         client: &ClientId,
@@ -254,7 +257,7 @@ impl Reactor {
         {
             // A persistent client retransmits QoS 2 to the new owner, which would duplicate it.
             let is_persistent = self.sessions[session].persistent.is_some();
-            if !(is_persistent && self.connections[key.slot].sequencer.has_queued_qos_2()) {
+            if !(is_persistent && self.connections[key.slot].sequencer.has_queued_qos2()) {
                 self.flush_backlog(key);
             }
         }

@@ -99,6 +99,7 @@ impl Reactor {
 
     /// Enters or leaves the fenced state. Leaving it releases the withheld acks and events.
     pub(super) fn set_fenced(&mut self, is_fenced: bool) {
+        // Mutants are deliberate bugs that tests enable.
         let is_fenced = is_fenced && !self.shared.is_mutant(Mutant::NoFencing)
             || self.is_fenced && self.shared.is_mutant(Mutant::StayFenced);
         if self.is_fenced && !is_fenced {
@@ -116,8 +117,8 @@ impl Reactor {
         }
     }
 
-    /// Rejects the publishes received while fenced. Called on resync, because their subscribers may
-    /// have been on other nodes at the time.
+    /// Rejects the publishes received while fenced, because their subscribers may have been on
+    /// other nodes at the time. Called when this node registers its clients with the cluster again.
     pub(super) fn reject_withheld_publishes(&mut self) {
         for ack_id in std::mem::take(&mut self.pending_acks.withheld) {
             self.reject_pending_publish(ack_id);

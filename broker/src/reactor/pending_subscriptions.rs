@@ -1,4 +1,6 @@
-//! Tracks SUBSCRIBE and UNSUBSCRIBE packets whose acknowledgement waits for cluster commands.
+//! Tracks SUBSCRIBE and UNSUBSCRIBE packets whose acknowledgement waits for the cluster to commit a
+//! *route* (which makes other nodes forward a filter's messages here) or a change to a persistent
+//! session.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -128,7 +130,7 @@ pub(super) struct PendingFilter {
     pub(super) survives_rejection: bool,
     /// The session is persistent and receives this filter's messages from the message log.
     pub(super) is_logged: bool,
-    /// If `is_logged`, the revision after which messages come from the log.
+    /// If `is_logged`, the cluster state revision after which messages come from the log.
     pub(super) logged_since: Revision,
     /// The reason code for the SUBACK.
     pub(super) reason_code: u8,

@@ -1,5 +1,5 @@
-//! Decides how long the reactor's next poll may block, and when its event loop exits during
-//! shutdown.
+//! Decides how long the next poll of a reactor (broker thread) may block, and when its event loop
+//! exits during shutdown.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,8 +23,8 @@ impl Reactor {
             let remaining_ms = self.shared.clock.now().millis_until(next_timer);
             Duration::from_millis(remaining_ms)
         });
-        // No event signals that other reactors have drained or that the cluster view has caught up
-        // with a blocked replay, so poll for those.
+        // No event signals that other reactors have drained, or that a retained message which a
+        // replay waits for has reached this node's copy of the cluster state, so poll for those.
         match self.is_draining || !self.blocked_replays.is_empty() {
             true => {
                 Some(next_timer.map_or(POLL_INTERVAL, |next_timer| next_timer.min(POLL_INTERVAL)))
@@ -34,7 +34,7 @@ impl Reactor {
     }
 
     /// Whether the event loop can exit: all connections are closed, persistent sessions have been
-    /// handed back, and no other reactor can still dispatch a group message to this one.
+    /// marked offline, and no other reactor can still dispatch a shared-subscription message here.
     pub(super) fn is_finished(&self) -> bool {
         if !self.is_draining || !self.connections.is_empty() {
             return false;

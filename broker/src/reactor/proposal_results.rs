@@ -35,12 +35,12 @@ impl Reactor {
             } => self.on_claim_reply(connection, client, reply),
             Continuation::Reclaim {
                 session,
-                session_number: number,
+                session_number,
                 had_stored_will,
                 was_lost: claim_was_lost,
                 done: guard,
             } => self.on_reclaimed(
-                (session, number),
+                (session, session_number),
                 had_stored_will,
                 claim_was_lost,
                 guard,
@@ -54,20 +54,20 @@ impl Reactor {
                 self.shared.proposals.finish_route(&filter);
                 if matches!(reply, Reply::Rejected(_)) {
                     // The cluster has no capacity for the route. Retry with a dummy guard, so that
-                    // the resync does not wait for it.
+                    // the resync (registering this node's routes again) does not wait for it.
                     let (dummy_guard, _) = mpsc::channel(1);
                     self.schedule_resync_retry(ResyncItem::Route(filter, dummy_guard));
                 }
             }
             Continuation::Route {
-                subscribe_id: subscribe_slot,
+                subscribe_slot,
                 filter_index,
             } => {
                 let granted = !matches!(reply, Reply::Rejected(_));
                 self.on_add_route_result(subscribe_slot, filter_index, granted);
             }
             Continuation::Subscription {
-                subscribe_id: subscribe_slot,
+                subscribe_slot,
                 filter_index,
                 ..
             } => {
@@ -79,7 +79,7 @@ impl Reactor {
                 );
             }
             Continuation::Unsubscription(unsubscription) => match reply {
-                // The session was reclaimed or has ended; the retry handles both cases.
+                // The session was claimed again or has ended; the retry handles both cases.
                 Reply::Rejected(_) => {
                     self.schedule_resync_retry(ResyncItem::Unsubscription(unsubscription));
                 }
@@ -87,11 +87,11 @@ impl Reactor {
             },
             Continuation::Checkpoint {
                 session,
-                session_number: number,
-                checkpoint_seq: checkpoint_id,
-            } => self.on_checkpoint_result(session, number, checkpoint_id, Some(&reply)),
+                session_number,
+                checkpoint_seq,
+            } => self.on_checkpoint_result(session, session_number, checkpoint_seq, Some(&reply)),
             Continuation::Retain {
-                log_slot: append_slot,
+                append_slot,
                 publisher,
                 forwarded_to,
             } => {
@@ -109,18 +109,18 @@ impl Reactor {
         }
     }
 
-    /// Handles a command that got no reply because this node's incarnation was superseded. Client
-    /// requests fail; state that the node still holds is proposed again in the next incarnation.
+    /// Handles a command that got no reply because this node's lease expired and it must rejoin.
+    /// Client requests fail; state that the node still holds is proposed again after rejoining.
     pub(super) fn on_no_reply(&mut self, continuation: Continuation) {
         match continuation {
             Continuation::Nothing => {}
             Continuation::Claim { connection, .. } => self.on_claim_unresolved(connection),
             Continuation::Reclaim {
                 session,
-                session_number: number,
+                session_number,
                 done: guard,
                 ..
-            } => self.schedule_resync_retry(ResyncItem::Client(session, number, guard)),
+            } => self.schedule_resync_retry(ResyncItem::Client(session, session_number, guard)),
             Continuation::Will(will) => self.on_take_will_result(will, None),
             Continuation::ResyncRoute {
                 filter,
@@ -130,11 +130,11 @@ impl Reactor {
                 self.schedule_resync_retry(ResyncItem::Route(filter, guard));
             }
             Continuation::Route {
-                subscribe_id: subscribe_slot,
+                subscribe_slot,
                 filter_index,
             } => self.on_add_route_result(subscribe_slot, filter_index, false),
             Continuation::Subscription {
-                subscribe_id: subscribe_slot,
+                subscribe_slot,
                 filter_index,
                 ..
             } => {
@@ -145,11 +145,11 @@ impl Reactor {
             }
             Continuation::Checkpoint {
                 session,
-                session_number: number,
-                checkpoint_seq: checkpoint_id,
-            } => self.on_checkpoint_result(session, number, checkpoint_id, None),
+                session_number,
+                checkpoint_seq,
+            } => self.on_checkpoint_result(session, session_number, checkpoint_seq, None),
             Continuation::Retain {
-                log_slot: append_slot,
+                append_slot,
                 publisher,
                 ..
             } => {
@@ -161,7 +161,8 @@ impl Reactor {
         }
     }
 
-    /// Completes this node's share of a publish. The ack may still wait for peers or the log.
+    /// Completes this node's part of a publish. The ack may still wait for peers or the message
+    /// log.
     pub(super) fn on_local_publish_done(&mut self, publisher: Option<Publisher>) {
         let Some(publisher) = publisher else {
             return;

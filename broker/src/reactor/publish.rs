@@ -1,8 +1,10 @@
-//! Routes a published message to local subscribers, peers, the message log and the retained store,
-//! and delivers messages to this reactor's sessions.
+//! Routes a published message to local subscribers, peers (other nodes), the message log of
+//! persistent sessions and the retained store, and delivers messages to the sessions of this
+//! reactor (broker thread).
 //!
 //! A QoS 1 or 2 publish is acknowledged only after the destination peers and the log have
-//! acknowledged it and its retain command, if any, has committed.
+//! acknowledged it and its retain command, if any, has committed. It is not acknowledged while the
+//! node is *fenced*, that is, while its lease may have expired.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -38,7 +40,7 @@ impl Reactor {
             return self.reject_inbound_publish(session, inbound, ReasonCode::TopicNameInvalid);
         }
         let expiry_s = publish.properties.expiry_s;
-        let number = self.sessions.session_number(session);
+        let session_number = self.sessions.session_number(session);
         let meta = MessageMeta {
             qos: publish.qos,
             retain: publish.retain,
@@ -55,7 +57,7 @@ impl Reactor {
         let message = MessageRef::new(meta, inbound.topic(), &properties, publish.payload);
         let publisher = inbound.ack_token.map(|ack_token| Publisher {
             session,
-            session_number: number,
+            session_number,
             ack_token,
             is_matched: false,
             pending_ack: None,
@@ -108,7 +110,7 @@ impl Reactor {
         if has_peers_or_log {
             self.open_log();
         }
-        let mut routed = std::mem::take(&mut self.scratch.routed);
+        let mut recipients = std::mem::take(&mut self.scratch.recipients);
         let router = self.shared.router();
         match has_peers_or_log {
             true => {
@@ -138,7 +140,7 @@ impl Reactor {
                 || self.is_any_destination_full())
         {
             drop(router);
-            self.scratch.routed = routed;
+            self.scratch.recipients = recipients;
             if are_routes_unknown || self.may_be_logged(publisher) {
                 // Disconnect without an ack, so that the client retransmits the message instead of
                 // publishing it as a new one.
@@ -160,6 +162,7 @@ impl Reactor {
                 &mut self.router_cache,
             )
         {
+            // The publisher will get its own message back through the log.
             self.log.echoes.insert(session, source.shard);
         }
         router.route(
@@ -168,13 +171,15 @@ impl Reactor {
             self.number,
             &mut self.router_cache,
             &mut self.sessions,
-            &mut routed,
+            &mut recipients,
         );
+        // Mutants are deliberate bugs that tests enable.
         if self.shared.is_mutant(Mutant::RandomPanic) {
             assert_ne!(self.now.millis() % 2_048, 0, "injected bug: reactor panic");
         }
         if let Some(publisher) = &mut publisher {
-            publisher.is_matched = routed.is_matched() || peer_count > 0 || log_revision.is_some();
+            publisher.is_matched =
+                recipients.is_matched() || peer_count > 0 || log_revision.is_some();
             let awaits_log = source.is_some() && !self.shared.is_mutant(Mutant::AckBeforeLogged);
             let remote_acks = match self.shared.is_mutant(Mutant::AckBeforePeerAck) {
                 true => 0,
@@ -197,7 +202,7 @@ impl Reactor {
                 let append_slot =
                     source.map(|source| self.log.queue_retained_append(message, source, ack_id));
                 let continuation = Continuation::Retain {
-                    log_slot: append_slot,
+                    append_slot,
                     publisher,
                     forwarded_to,
                 };
@@ -207,8 +212,8 @@ impl Reactor {
             _ => true,
         };
         drop(router);
-        self.deliver_all(message, &mut routed);
-        self.scratch.routed = routed;
+        self.deliver_all(message, &mut recipients);
+        self.scratch.recipients = recipients;
         if peer_count > 0 {
             self.forward(message, ack_id, origin);
         }
@@ -258,7 +263,7 @@ impl Reactor {
             let append_slot =
                 source.map(|source| self.log.queue_retained_append(message, source, ack_id));
             let continuation = Continuation::Retain {
-                log_slot: append_slot,
+                append_slot,
                 publisher,
                 forwarded_to: None,
             };
@@ -281,9 +286,9 @@ impl Reactor {
                 Recipient::Subscribers => self.route_dispatched(&message),
                 Recipient::GroupMember {
                     target,
-                    session_number: number,
+                    session_number,
                 } => {
-                    self.deliver_to_member(&message, target, number);
+                    self.deliver_to_member(&message, target, session_number);
                 }
             }
             if self.needs_early_flush {
@@ -293,16 +298,16 @@ impl Reactor {
     }
 
     fn route_dispatched(&mut self, message: &MessageRef<'_>) {
-        let mut routed = std::mem::take(&mut self.scratch.routed);
+        let mut recipients = std::mem::take(&mut self.scratch.recipients);
         self.shared.router().route_dispatched(
             message,
             self.number,
             &mut self.router_cache,
             &mut self.sessions,
-            &mut routed,
+            &mut recipients,
         );
-        self.deliver_all(message, &mut routed);
-        self.scratch.routed = routed;
+        self.deliver_all(message, &mut recipients);
+        self.scratch.recipients = recipients;
     }
 
     /// Delivers to the group member that another reactor chose. If that session has since ended or
@@ -311,10 +316,10 @@ impl Reactor {
         &mut self,
         message: &MessageRef<'_>,
         target: Target,
-        number: SessionNumber,
+        session_number: SessionNumber,
     ) {
         let entry = self.sessions.get(target.session);
-        let entry = entry.filter(|entry| entry.session.number() == number);
+        let entry = entry.filter(|entry| entry.session.number() == session_number);
         let Some(group) = target.group else {
             return self.deliver(message, target);
         };
@@ -404,26 +409,26 @@ impl Reactor {
     }
 
     /// Delivers to the targets on this reactor and dispatches the message to the other reactors.
-    pub(super) fn deliver_all(&mut self, message: &MessageRef<'_>, routed: &mut Recipients) {
-        for reactor in std::mem::take(&mut routed.other_reactors) {
+    pub(super) fn deliver_all(&mut self, message: &MessageRef<'_>, recipients: &mut Recipients) {
+        for reactor in std::mem::take(&mut recipients.other_reactors) {
             self.dispatch_to_reactor(reactor, message, Recipient::Subscribers);
         }
-        for member in routed.remote_members.drain(..) {
+        for member in recipients.remote_members.drain(..) {
             let RemoteMember {
                 reactor,
                 target,
-                session_number: number,
+                session_number,
             } = member;
             self.dispatch_to_reactor(
                 reactor,
                 message,
                 Recipient::GroupMember {
                     target,
-                    session_number: number,
+                    session_number,
                 },
             );
         }
-        for target in routed.targets.drain(..) {
+        for target in recipients.targets.drain(..) {
             self.deliver(message, target);
         }
     }
@@ -480,7 +485,7 @@ impl Reactor {
             && target.group.is_some()
             && self.sessions[target.session].backlogged_since.is_none()
         {
-            self.set_member_lagging(target.session, Some(self.now));
+            self.set_member_backlogged(target.session, Some(self.now));
         }
         (outcome, dropped)
     }
@@ -510,8 +515,8 @@ impl Reactor {
             {
                 return;
             }
-            let number = self.sessions.session_number(target.session);
-            self.overflowed.push((target.session, number));
+            let session_number = self.sessions.session_number(target.session);
+            self.overflowed.push((target.session, session_number));
         }
         self.record_delivery(outcome, dropped);
         if message.meta.retain

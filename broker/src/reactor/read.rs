@@ -36,12 +36,12 @@ impl Reactor {
         let Some(connection) = self.connection(key) else {
             return true;
         };
-        let next = match connection.input.first() {
+        let peeked = match connection.input.first() {
             Some(byte) => Peeked::Byte(*byte),
             None if connection.layers.is_some() => Peeked::Unknown,
             None => connection.socket.peek(),
         };
-        match next {
+        match peeked {
             Peeked::Eof | Peeked::Byte(DISCONNECT_HEADER) => true,
             Peeked::Byte(byte) => connection.is_half_closed && byte >> 4 != PUBLISH_TYPE,
             Peeked::Unknown => connection.is_half_closed,
@@ -156,8 +156,9 @@ impl Reactor {
         }
     }
 
-    /// Whether backpressure applies to this connection. A full proposal queue can last long, so it
-    /// pauses a connected client only once that client proposes something (see `process_frame`).
+    /// Whether backpressure applies to this connection. The queue of commands proposed to the
+    /// cluster can stay full for a long time, so it pauses a connected client only once that client
+    /// proposes something (see `process_frame`).
     pub(super) fn should_pause_reads(&mut self, key: ConnectionKey) -> bool {
         self.outgoing.is_congested
             || (self.shared.proposals.is_full()
@@ -166,7 +167,7 @@ impl Reactor {
                     .is_some_and(|connection| connection.session().is_none()))
     }
 
-    /// Pauses reads until the mailboxes and the proposal queue have capacity again.
+    /// Pauses reads until the other reactors' event queues and the proposal queue have capacity.
     pub(super) fn pause_reads(&mut self, key: ConnectionKey) {
         if self.mark_paused(key) {
             self.paused.push(key);
@@ -286,6 +287,7 @@ impl Reactor {
         let Phase::Connected(session) = connection.phase else {
             return self.on_pre_connect_frame(key, frame);
         };
+        // A mutant is a deliberate bug that tests enable.
         if frame.first_byte == PINGREQ_HEADER && self.shared.is_mutant(Mutant::DisconnectOnPing) {
             return self.abort_connection(key);
         }
@@ -298,7 +300,7 @@ impl Reactor {
             Err(error) => return self.on_decode_error(key, error),
         }
         // An acknowledgement may have let the session send more of its queue.
-        self.update_member_lag(session, frame.is_acknowledgement());
+        self.update_member_backlog(session, frame.is_acknowledgement());
         let entry = self.sessions.get(session);
         if entry.is_some_and(|entry| entry.retained_cursors.is_some()) {
             self.continue_replays(session);

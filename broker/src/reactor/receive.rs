@@ -1,5 +1,5 @@
-//! Delivers messages forwarded by peers, and finds a new recipient for shared-subscription messages
-//! whose node has no connected member or is down.
+//! Delivers messages forwarded by peers (other nodes), and finds a new recipient for
+//! shared-subscription messages whose node has no connected member of the group or is down.
 //!
 //! Such a message travels from node to node in ID order, and `hops` counts the nodes that have
 //! passed it on.
@@ -24,6 +24,7 @@ impl Reactor {
         let ReceivedBatch { key, messages } = batch;
         let result = read_messages(&messages, self.now, |received| {
             self.counters.received += 1;
+            // A mutant is a deliberate bug that tests enable.
             if self.shared.is_mutant(Mutant::DropMessages) && self.now.millis().is_multiple_of(32) {
                 return;
             }
@@ -41,7 +42,7 @@ impl Reactor {
         self.shared.peers.ack_batch(&key);
     }
 
-    /// Truncates the payload if the test-only mutant (a deliberate bug) is enabled.
+    /// Truncates the payload if that mutant is enabled.
     fn inject_corruption<'a>(&self, mut received: ReceivedMessage<'a>) -> ReceivedMessage<'a> {
         let payload = received.message.payload;
         if self.shared.is_mutant(Mutant::TruncatePayload) && !payload.is_empty() {
@@ -87,7 +88,7 @@ impl Reactor {
     /// Delivers to all ordinary subscribers, and to the groups for which this node was chosen.
     fn deliver_forwarded_to_all(&mut self, received: &ReceivedMessage<'_>) {
         let message = &received.message;
-        let mut routed = std::mem::take(&mut self.scratch.routed);
+        let mut recipients = std::mem::take(&mut self.scratch.recipients);
         let mut groups = Vec::new();
         let mut offline_groups = Vec::new();
         let router = self.shared.router();
@@ -106,7 +107,7 @@ impl Reactor {
             self.number,
             &mut self.router_cache,
             &mut self.sessions,
-            &mut routed,
+            &mut recipients,
         );
         if message.meta.retain {
             let shared = &self.shared;
@@ -117,8 +118,8 @@ impl Reactor {
                 .record(message, control, quota, self.now);
         }
         drop(router);
-        self.deliver_all(message, &mut routed);
-        self.scratch.routed = routed;
+        self.deliver_all(message, &mut recipients);
+        self.scratch.recipients = recipients;
         for filter in offline_groups {
             self.deliver_to_group(message, &filter, 0);
         }
@@ -143,12 +144,12 @@ impl Reactor {
             }
         }
         let group = group?;
-        let mut routed = std::mem::take(&mut self.scratch.routed);
+        let mut recipients = std::mem::take(&mut self.scratch.recipients);
         let router = self.shared.router();
-        router.route_to_group(group, message, self.number, &mut routed);
+        router.route_to_group(group, message, self.number, &mut recipients);
         drop(router);
-        self.deliver_all(message, &mut routed);
-        self.scratch.routed = routed;
+        self.deliver_all(message, &mut recipients);
+        self.scratch.recipients = recipients;
         None
     }
 
@@ -226,7 +227,7 @@ impl Reactor {
     }
 }
 
-/// The other nodes that have a route for `filter`, in ID order.
+/// The other nodes that have registered subscribers for `filter`, in ID order.
 fn peers_with_route(view: &ClusterView, filter: &TopicFilter) -> Vec<NodeId> {
     let members = view
         .members()

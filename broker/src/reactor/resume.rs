@@ -21,17 +21,18 @@ impl Reactor {
         self.continue_log_reads(session);
         let shard_count = self.log.dispatched.len();
         let entry = &mut self.sessions[session];
-        let number = entry.session.number();
+        let session_number = entry.session.number();
         let Some(persistent) = &mut entry.persistent else {
             return;
         };
-        // Merge only near the tail. A session that lags far behind gets messages as they are read.
+        // Merge only near the tail (the newest messages). A session that lags far behind gets
+        // messages as they are read.
         let is_near_tail = |read_state: &ReadState| matches!(read_state, ReadState::JoiningTail(_));
         if shard_count > 1 && persistent.read_states.iter().all(is_near_tail) {
             let deadline = self.now.plus_millis(MERGE_TIMEOUT_MS);
             persistent.resume_merge = Some(Box::new(ResumeMerge::new(shard_count, deadline)));
             self.deadlines
-                .add(deadline, Timer::resume_merge(session, number));
+                .add(deadline, Timer::resume_merge(session, session_number));
         }
     }
 
@@ -44,11 +45,11 @@ impl Reactor {
         }
         if self.is_fenced {
             // This node's lease may have expired and the session moved, so deliver nothing yet.
-            let number = self.sessions.session_number(session);
+            let session_number = self.sessions.session_number(session);
             let retry_at = self.now.plus_millis(MERGE_TIMEOUT_MS);
             return self
                 .deadlines
-                .add(retry_at, Timer::resume_merge(session, number));
+                .add(retry_at, Timer::resume_merge(session, session_number));
         }
         self.flush_resume_merge(session);
     }

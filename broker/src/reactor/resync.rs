@@ -1,8 +1,9 @@
 //! Keeps this node's clients consistent with the ownership recorded in the cluster state.
 //!
-//! A node owns a client through a *claim*, and the claim with the highest epoch wins. This module
-//! ends sessions that another node has claimed, and performs *resync*: claiming all local clients
-//! and adding all routes again after the node rejoined or restored its view from a snapshot.
+//! A node owns a client through a *claim*, and the claim with the highest *epoch* (the Raft index
+//! at which it committed) wins. This module ends sessions that another node has claimed, and
+//! performs *resync*: claiming all local clients and adding all routes (the filters that this node
+//! subscribes to) again after the node rejoined or restored its cluster state from a snapshot.
 
 use std::collections::BTreeSet;
 
@@ -73,7 +74,7 @@ impl Reactor {
 
     /// Disconnects the client, if it is connected, and discards its session.
     pub(super) fn end_session(&mut self, session: SessionKey, reason: ReasonCode) {
-        let number = self.sessions.session_number(session);
+        let session_number = self.sessions.session_number(session);
         if self.sessions[session].connection.is_some() {
             let output =
                 self.drive_session(session, Input::Disconnect(DisconnectReason::new(reason)));
@@ -81,7 +82,7 @@ impl Reactor {
         }
         // Disconnecting may already have ended the session.
         let entry = self.sessions.get_mut(session);
-        if let Some(entry) = entry.filter(|entry| entry.session.number() == number) {
+        if let Some(entry) = entry.filter(|entry| entry.session.number() == session_number) {
             let output = entry.session.discard(self.now);
             self.on_session_output(session, output);
         }
@@ -157,7 +158,7 @@ impl Reactor {
     /// had the client's will; `claim_was_lost` that it had dropped this node's earlier claim.
     pub(super) fn on_reclaimed(
         &mut self,
-        (session, number): (SessionKey, SessionNumber),
+        (session, session_number): (SessionKey, SessionNumber),
         had_stored_will: bool,
         claim_was_lost: bool,
         guard: Option<ResyncGuard>,
@@ -175,8 +176,8 @@ impl Reactor {
             _ => false,
         };
         let entry = self.sessions.get_mut(session);
-        let Some(entry) = entry.filter(|entry| entry.session.number() == number) else {
-            return self.finish_deferred_releases(number, granted_epoch);
+        let Some(entry) = entry.filter(|entry| entry.session.number() == session_number) else {
+            return self.finish_deferred_releases(session_number, granted_epoch);
         };
         entry.is_reclaiming = false;
         if let Reply::SessionClaimed(grant) = &reply
@@ -185,7 +186,7 @@ impl Reactor {
             // The session has since been served by another node or has ended, so the local copy is
             // stale. Undo the claim to leave the cluster's copy as it was.
             let client = entry.session.client_id().clone();
-            self.finish_deferred_releases(number, None);
+            self.finish_deferred_releases(session_number, None);
             self.undo_claim(client, grant);
             self.end_taken_over_session(session);
             return self.drop_unused_routes(grant);
@@ -194,7 +195,7 @@ impl Reactor {
             Reply::Rejected(Rejection::ClaimLost { current: None }) => {
                 entry.has_stored_will = had_stored_will;
                 let epoch = Some(entry.epoch);
-                self.finish_deferred_releases(number, epoch);
+                self.finish_deferred_releases(session_number, epoch);
                 self.reclaim(session, None, guard);
             }
             // This node has claimed the client again in the meantime.
@@ -202,16 +203,16 @@ impl Reactor {
                 current: Some(current_epoch),
             }) if current_epoch <= entry.epoch => {
                 let epoch = Some(entry.epoch);
-                self.finish_deferred_releases(number, epoch);
-                self.propose_postponed(session);
+                self.finish_deferred_releases(session_number, epoch);
+                self.propose_deferred_commands(session);
             }
             _ => match granted_epoch {
                 Some(epoch) => {
                     entry.set_epoch(epoch);
-                    self.finish_deferred_releases(number, granted_epoch);
+                    self.finish_deferred_releases(session_number, granted_epoch);
                     self.leave_session_after_reclaim(session);
                     self.restart_log_reads(session);
-                    self.propose_postponed(session);
+                    self.propose_deferred_commands(session);
                     self.drop_cancelled_will(session);
                     let will_was_published = had_stored_will && !will_was_returned;
                     if will_was_published {
@@ -266,8 +267,8 @@ impl Reactor {
     /// Retries `item` after a delay. The item keeps its guard, so the resync stays unfinished.
     pub(super) fn schedule_resync_retry(&mut self, item: ResyncItem) {
         if self.resync_retries.is_empty() {
-            let at = self.now.plus_millis(RESYNC_RETRY_DELAY_MS);
-            self.deadlines.add(at, Timer::ResyncRetry);
+            let retry_at = self.now.plus_millis(RESYNC_RETRY_DELAY_MS);
+            self.deadlines.add(retry_at, Timer::ResyncRetry);
         }
         self.resync_retries.push(item);
     }
@@ -275,12 +276,12 @@ impl Reactor {
     pub(super) fn on_resync_retry_timer(&mut self) {
         for item in std::mem::take(&mut self.resync_retries) {
             match item {
-                ResyncItem::Client(session, number, guard) => {
+                ResyncItem::Client(session, session_number, guard) => {
                     let entry = self.sessions.get(session);
-                    let entry = entry.filter(|entry| entry.session.number() == number);
+                    let entry = entry.filter(|entry| entry.session.number() == session_number);
                     match entry.map(|entry| entry.epoch) {
                         Some(epoch) => self.reclaim(session, Some(epoch), guard),
-                        None => self.finish_deferred_releases(number, None),
+                        None => self.finish_deferred_releases(session_number, None),
                     }
                 }
                 ResyncItem::Route(filter, guard) => self.resync_route(filter, guard),

@@ -12,8 +12,9 @@ use super::Reactor;
 use crate::proposals::Publisher;
 
 impl Reactor {
-    /// Whether the cluster is certain to reject the command, which saves a Raft entry. The local
-    /// view cannot decide the quota while other retain commands are in flight.
+    /// Whether the cluster is certain to reject the command, which saves a Raft entry. The view
+    /// (this node's copy of the cluster state) cannot tell while other retain commands are in
+    /// flight.
     pub(super) fn exceeds_retained_quota(&self, command: &Command) -> bool {
         let Command::Retain {
             topic,

@@ -1,8 +1,9 @@
 //! Sends retained messages to new subscriptions.
 //!
-//! A *replay* scans the cluster view in small steps, limited by the client's output space and a
-//! per-turn budget. Peers can forward a retained message before the local view contains it, so a
-//! replay waits for such pending messages rather than send an older value after a newer one.
+//! A *replay* scans the *view* (this node's copy of the cluster state) in small steps, limited by
+//! the client's output space and a budget for each *turn* of the event loop. Other nodes can
+//! forward a retained message before the view contains it, so a replay waits for such *pending*
+//! messages rather than send an older value after a newer one.
 
 use std::sync::Arc;
 
@@ -87,10 +88,10 @@ impl Reactor {
             }
         }
         while self.retained_scan_budget > 0
-            && let Some((session, number)) = self.scheduled_replays.pop_front()
+            && let Some((session, session_number)) = self.scheduled_replays.pop_front()
         {
             let entry = self.sessions.get_mut(session);
-            let entry = entry.filter(|entry| entry.session.number() == number);
+            let entry = entry.filter(|entry| entry.session.number() == session_number);
             if let Some(replays) = entry.and_then(|entry| entry.retained_cursors.as_mut()) {
                 replays.is_scheduled = false;
                 self.continue_replays(session);

@@ -1,9 +1,9 @@
 //! Claims persistent sessions, which are stored in the cluster state, and restores them on this
 //! node.
 //!
-//! A claim makes this node the session's owner under a new epoch. If the client is still connected
-//! to another node, that node first gets `HANDOVER_TIMEOUT_MS` to checkpoint the session and hand
-//! it over.
+//! A *claim* makes this node the session's owner under a new, higher *epoch*; a *reclaim* repeats
+//! it for a session that the node already serves. If the client is still connected to another node,
+//! that node first gets `HANDOVER_TIMEOUT_MS` to checkpoint the session and hand it over.
 
 use std::num::NonZeroU32;
 
@@ -40,7 +40,8 @@ impl Reactor {
             && self.shared.log.open(&*self.shared.control).is_some()
     }
 
-    /// Initialises the per-shard state once the message log exists.
+    /// Initialises the per-shard state once the message log, which holds the messages of persistent
+    /// sessions, exists.
     pub(super) fn open_log(&mut self) {
         let shards = self.shared.log.open(&*self.shared.control);
         let shard_count = shards.map_or(0, <[_]>::len);
@@ -115,7 +116,7 @@ impl Reactor {
     }
 
     /// Retries the claims that waited for another node to hand over this client's session.
-    pub(super) fn on_handover_complete(&mut self, client: &ClientId) {
+    pub(super) fn on_handover_done(&mut self, client: &ClientId) {
         let waiting = self.log.awaiting_handover.iter();
         let waiting = waiting.filter(|(waiting_client, _)| waiting_client == client);
         let keys: Vec<ConnectionKey> = waiting.map(|(_, key)| *key).collect();
@@ -220,7 +221,8 @@ impl Reactor {
         }
     }
 
-    /// Removes the routes that a claim gave this node, unless local subscribers need them.
+    /// Removes the routes (forwarding of a filter's messages to this node) that a claim added,
+    /// unless local subscribers need them.
     pub(super) fn drop_unused_routes(&self, grant: &SessionGrant) {
         let unlogged = grant
             .subscriptions
@@ -285,9 +287,9 @@ impl Reactor {
             },
             logged_since: if is_logged { since } else { Subscriber::LIVE },
         };
-        let number = self.sessions.session_number(session);
+        let session_number = self.sessions.session_number(session);
         let mut router = self.shared.router_mut();
-        let outcome = router.subscribe(subscriber, number, &filter);
+        let outcome = router.subscribe(subscriber, session_number, &filter);
         if outcome.is_first {
             // Nothing waits for this route, so pass a dummy completion guard.
             let (dummy_guard, _) = mpsc::channel(1);
@@ -303,7 +305,7 @@ impl Reactor {
     }
 
     /// Proposes a command that carries the session's epoch. While the session is being reclaimed,
-    /// the command is postponed until the new epoch is known.
+    /// the command is deferred until the new epoch is known.
     pub(super) fn propose_for_session(
         &mut self,
         session: SessionKey,
@@ -319,15 +321,16 @@ impl Reactor {
         }
     }
 
-    /// Proposes the commands postponed during a reclaim, updated to the session's current epoch.
-    pub(super) fn propose_postponed(&mut self, session: SessionKey) {
+    /// Proposes the commands deferred during a reclaim, updated to the session's current epoch.
+    pub(super) fn propose_deferred_commands(&mut self, session: SessionKey) {
         let entry = &mut self.sessions[session];
         let (current_epoch, is_connected) = (entry.epoch, entry.connection.is_some());
-        let postponed = entry
+        let deferred_commands = entry
             .persistent
             .as_mut()
             .map(|persistent| &mut persistent.deferred_commands);
-        for (mut command, continuation) in postponed.map(std::mem::take).unwrap_or_default() {
+        for (mut command, continuation) in deferred_commands.map(std::mem::take).unwrap_or_default()
+        {
             match &mut command {
                 // The client has reconnected in the meantime.
                 Command::LeaveSession { .. } if is_connected => continue,
@@ -335,7 +338,7 @@ impl Reactor {
                 Command::Unsubscribe { epoch, .. } | Command::LeaveSession { epoch, .. } => {
                     *epoch = current_epoch;
                 }
-                other => panic!("unexpected postponed command: {other:?}"),
+                other => panic!("unexpected deferred command: {other:?}"),
             }
             self.propose(command, continuation);
         }

@@ -61,10 +61,10 @@ impl Reactor {
     /// loss. This is deferred because ending a session during delivery would invalidate the
     /// targets.
     pub(super) fn disconnect_overflowed(&mut self) {
-        for (session, number) in std::mem::take(&mut self.overflowed) {
+        for (session, session_number) in std::mem::take(&mut self.overflowed) {
             let entry = self.sessions.get(session);
             let is_connected = entry.is_some_and(|entry| {
-                entry.session.number() == number && entry.connection.is_some()
+                entry.session.number() == session_number && entry.connection.is_some()
             });
             if is_connected {
                 let disconnect = DisconnectReason::new(ReasonCode::QuotaExceeded);

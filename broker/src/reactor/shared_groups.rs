@@ -1,8 +1,9 @@
-//! Consumes the message log for shared-subscription groups that have a persistent member.
+//! Consumes the replicated message log for shared-subscription groups that have a persistent
+//! member.
 //!
-//! For each group, one reactor per node fetches messages from the shard leaders and delivers them
-//! to the node's members. Each message carries a `DeliveryLease`; dropping the lease without an ack
-//! returns the message to the group.
+//! For each group, one reactor (broker thread) per node fetches messages from the Raft leaders of
+//! the log's shards and delivers them to the node's members. Each message carries a
+//! `DeliveryLease`; dropping the lease without an ack returns the message to the group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,8 +79,9 @@ impl Reactor {
         self.fetch_for_group(group);
     }
 
-    /// Returns the view revision if this node should fetch for the group: it is not fenced, a local
-    /// member is connected, and the group has a route to the log.
+    /// Returns the cluster state revision if this node should fetch for the group: the node is not
+    /// fenced (cut off from the cluster), a local member is connected, and the group's messages are
+    /// routed to the log.
     fn group_log_revision(&self, group: &TopicFilter) -> Option<Revision> {
         if self.is_fenced || self.shared.router().connected_group(group).is_none() {
             return None;
@@ -140,7 +142,7 @@ impl Reactor {
     /// they are idle and no longer needed.
     fn fetch_for_group(&mut self, group: &TopicFilter) {
         let log_revision = self.group_log_revision(group);
-        let members = self.group_member_status(group, log_revision);
+        let member_status = self.group_member_status(group, log_revision);
         let affinity = self.shared.config.shared_strategy.affinity();
         let Some(consumers) = self.groups.consumers.get_mut(group) else {
             return;
@@ -149,7 +151,7 @@ impl Reactor {
             consumer.collect_outcomes();
             let min_revision = log_revision.unwrap_or_default();
             if let Some(request) =
-                consumer.next_fetch(shard, group, min_revision, members, affinity)
+                consumer.next_fetch(shard, group, min_revision, member_status, affinity)
             {
                 self.shared.send_group_fetch(self.number, request);
             }
@@ -179,7 +181,7 @@ impl Reactor {
             self.deliver_assignment(group, shard, &assignment);
         }
         let log_revision = self.group_log_revision(group);
-        let members = self.group_member_status(group, log_revision);
+        let member_status = self.group_member_status(group, log_revision);
         let affinity = self.shared.config.shared_strategy.affinity();
         let Some(consumer) = self.group_consumer_mut(group, shard) else {
             return;
@@ -188,7 +190,7 @@ impl Reactor {
         if !consumer.collect_outcomes()
             && let Some(min_revision) = log_revision
             && let Some(request) =
-                consumer.next_fetch(shard, group, min_revision, members, affinity)
+                consumer.next_fetch(shard, group, min_revision, member_status, affinity)
         {
             self.shared.send_group_fetch(self.number, request);
         }
@@ -212,15 +214,15 @@ impl Reactor {
                 lease.ack();
                 continue;
             };
-            let mut routed = std::mem::take(&mut self.scratch.routed);
+            let mut recipients = std::mem::take(&mut self.scratch.recipients);
             let router = self.shared.router();
             let message = &logged.message;
-            router.route_to_group(group_number, message, self.number, &mut routed);
+            router.route_to_group(group_number, message, self.number, &mut recipients);
             drop(router);
-            routed.attach_lease(&lease);
+            recipients.attach_lease(&lease);
             drop(lease);
-            self.deliver_all(&logged.message, &mut routed);
-            self.scratch.routed = routed;
+            self.deliver_all(&logged.message, &mut recipients);
+            self.scratch.recipients = recipients;
             if self.needs_early_flush {
                 self.flush_large_outputs();
             }

@@ -1,8 +1,10 @@
 //! Handles SUBSCRIBE, and keeps the router informed of each shared-subscription member's status.
 //!
 //! A subscription enters the local router at once. Its SUBACK waits until the cluster has committed
-//! the route and, for a persistent session, the subscription itself. Retained messages follow the
-//! SUBACK.
+//! the *route*, which makes other nodes forward matching messages here, and, for a persistent
+//! session, the subscription itself. Retained messages follow the SUBACK.
+//!
+//! A *logged* subscription gets its messages from the replicated message log instead of live.
 
 use std::num::NonZeroU32;
 
@@ -28,8 +30,9 @@ use crate::session_table::SessionKey;
 /// forwarded for them.
 const MAX_SHARED_FILTER_BYTES: usize = 64 * 1024;
 
-/// Minimum interval between reports to the router that a lagging group member is making progress.
-const LAG_REFRESH_INTERVAL_MS: u64 = 20;
+/// Minimum interval between reports to the router that a backlogged group member is making
+/// progress.
+const BACKLOG_REFRESH_INTERVAL_MS: u64 = 20;
 
 impl Reactor {
     pub(super) fn on_subscribe(&mut self, session: SessionKey, subscribe: &Subscribe<'_>) {
@@ -37,7 +40,7 @@ impl Reactor {
         let Some(connection) = entry.connection else {
             return;
         };
-        let number = entry.session.number();
+        let session_number = entry.session.number();
         self.begin_subscription_change(connection);
         let subscribe_slot = self.pending_subscribes.next_slot();
         let mut filters = Vec::new();
@@ -51,7 +54,7 @@ impl Reactor {
         }
         self.pending_subscribes.insert(PendingSubscribe {
             session,
-            session_number: number,
+            session_number,
             connection,
             packet_id: subscribe.packet_id,
             subscription_id: subscribe.subscription_id,
@@ -113,25 +116,26 @@ impl Reactor {
             subscription_id,
             options,
             logged_since: match is_logged {
-                // The earliest revision it can commit at; excludes messages published before it.
+                // The earliest revision at which the subscription can commit. Messages published
+                // before that are excluded.
                 true => self.view_revision().next(),
                 false => Subscriber::LIVE,
             },
         };
-        let number = self.sessions.session_number(session);
+        let session_number = self.sessions.session_number(session);
         let (subscribe_slot, filter_index) = position;
         if is_persistent && !is_logged {
             let command = self.subscribe_command(session, filter.clone(), &subscriber);
             let is_for_group = filter.share_group().is_some() && options.qos != QoS::AtMostOnce;
             let continuation = Continuation::Subscription {
-                subscribe_id: subscribe_slot,
+                subscribe_slot,
                 filter_index,
                 is_logged: is_for_group,
             };
             self.propose_for_session(session, command, continuation);
         }
         let mut router = self.shared.router_mut();
-        let outcome = router.subscribe(subscriber, number, &filter);
+        let outcome = router.subscribe(subscriber, session_number, &filter);
         if self.sessions[session].backlogged_since.is_some() {
             router.set_backlogged(self.session_addr(session), &filter, true);
         }
@@ -143,7 +147,7 @@ impl Reactor {
             drop(router);
             let command = self.subscribe_command(session, filter.clone(), &subscriber);
             let continuation = Continuation::Subscription {
-                subscribe_id: subscribe_slot,
+                subscribe_slot,
                 filter_index,
                 is_logged,
             };
@@ -168,7 +172,7 @@ impl Reactor {
         let is_repeated = proposals.is_route_pending(&filter);
         let is_route_unconfirmed = outcome.is_first || is_repeated;
         // Also propose if a retain command is in flight, so that the SUBACK is ordered after it, or
-        // if the node is fenced, when the cluster may have dropped its routes.
+        // if the node is fenced: its lease may have expired and the cluster dropped its routes.
         let needs_route_command =
             is_route_unconfirmed || proposals.has_pending_retains() || self.is_fenced;
         if needs_route_command {
@@ -176,14 +180,14 @@ impl Reactor {
             // commands are ordered like its first subscribe and last unsubscribe.
             let filter = filter.clone();
             let continuation = Continuation::Route {
-                subscribe_id: subscribe_slot,
+                subscribe_slot,
                 filter_index,
             };
             self.propose(Command::AddRoute { filter }, continuation);
         }
         drop(router);
         if is_repeated {
-            let request = (session, number, filter.clone());
+            let request = (session, session_number, filter.clone());
             self.repeated_requests.add(request);
         }
         if !outcome.existed {
@@ -205,7 +209,7 @@ impl Reactor {
         }
     }
 
-    /// The revision of this node's cluster view.
+    /// The revision of this node's copy of the cluster state.
     fn view_revision(&self) -> Revision {
         let mut revision = Revision::default();
         let control = &self.shared.control;
@@ -309,9 +313,9 @@ impl Reactor {
 
     /// Removes a subscription whose command failed, unless the client has requested it again.
     fn roll_back_subscription(&mut self, request: &RouteRequest) {
-        let (session, number, filter) = request;
+        let (session, session_number, filter) = request;
         let entry = self.sessions.get(*session);
-        let session_exists = entry.is_some_and(|entry| entry.session.number() == *number);
+        let session_exists = entry.is_some_and(|entry| entry.session.number() == *session_number);
         if session_exists && !self.repeated_requests.contains(request) {
             self.remove_subscription(*session, filter, None);
         }
@@ -365,6 +369,7 @@ impl Reactor {
     pub(super) fn remove_from_router(&self, session: SessionKey, filter: TopicFilter) {
         let mut router = self.shared.router_mut();
         let is_last = router.unsubscribe(self.session_addr(session), &filter);
+        // A mutant is a deliberate bug that tests enable.
         if is_last && !self.shared.is_mutant(Mutant::LeakRoutes) {
             self.propose(Command::RemoveRoute { filter }, Continuation::Nothing);
         }
@@ -399,7 +404,11 @@ impl Reactor {
 
     /// Tells the session's groups whether it has a queue of unsent messages. `None` clears the
     /// mark.
-    pub(super) fn set_member_lagging(&mut self, session: SessionKey, since: Option<MonotonicTime>) {
+    pub(super) fn set_member_backlogged(
+        &mut self,
+        session: SessionKey,
+        since: Option<MonotonicTime>,
+    ) {
         let addr = self.session_addr(session);
         let entry = &mut self.sessions[session];
         entry.backlogged_since = since;
@@ -409,8 +418,8 @@ impl Reactor {
         }
     }
 
-    /// Clears the session's lag mark if its queue is empty, or refreshes it after an ack.
-    pub(super) fn update_member_lag(&mut self, session: SessionKey, received_ack: bool) {
+    /// Clears the session's backlogged mark if its queue is empty, or refreshes it after an ack.
+    pub(super) fn update_member_backlog(&mut self, session: SessionKey, received_ack: bool) {
         let Some(entry) = self.sessions.get(session) else {
             return;
         };
@@ -418,9 +427,9 @@ impl Reactor {
             return;
         };
         if entry.session.queued_messages() == 0 {
-            self.set_member_lagging(session, None);
-        } else if received_ack && since.plus_millis(LAG_REFRESH_INTERVAL_MS) <= self.now {
-            self.set_member_lagging(session, Some(self.now));
+            self.set_member_backlogged(session, None);
+        } else if received_ack && since.plus_millis(BACKLOG_REFRESH_INTERVAL_MS) <= self.now {
+            self.set_member_backlogged(session, Some(self.now));
         }
     }
 

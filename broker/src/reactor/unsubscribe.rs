@@ -33,7 +33,7 @@ impl Reactor {
         // Deliver messages buffered since the reconnect now, or they would follow the UNSUBACK.
         self.flush_resume_merge(session);
         let entry = &self.sessions[session];
-        let (number, is_persistent) = (entry.session.number(), entry.persistent.is_some());
+        let (session_number, is_persistent) = (entry.session.number(), entry.persistent.is_some());
         self.begin_subscription_change(connection);
         let unsubscribe_slot = self.pending_unsubscribes.next_index();
         let (mut codes, mut pending_commands) = (Vec::new(), 0);
@@ -49,7 +49,7 @@ impl Reactor {
         }
         self.pending_unsubscribes.insert(PendingUnsubscribe {
             session,
-            session_number: number,
+            session_number,
             connection,
             packet_id: unsubscribe.packet_id,
             reason_codes: codes,

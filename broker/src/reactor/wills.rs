@@ -1,7 +1,8 @@
 //! Publishes will messages. Wills are also stored in the cluster state, in case their node fails.
 //!
-//! A node must remove a will with `TakeWill`, or receive it with a claim, before publishing it. The
-//! cluster grants each will to one node, so it is not published twice.
+//! A will is stored with a *claim*, the command that makes a node the owner of a client ID under a
+//! new *epoch*. A node must remove a will with `TakeWill`, or receive it with a later claim, before
+//! publishing it. The cluster grants each will to one node, so it is not published twice.
 
 use std::sync::Arc;
 
@@ -28,14 +29,15 @@ pub(crate) struct DueWill {
     pub(crate) message: Arc<Message>,
 }
 
-/// A will to publish or a claim to release. It is deferred while the client is being reclaimed,
-/// because the commands need the new epoch.
+/// A will to publish or a claim to release. It is deferred while this node is claiming the client
+/// again (a *reclaim*), because the commands need the new epoch.
 #[derive(Debug)]
 pub(super) struct DeferredRelease {
     session_number: SessionNumber,
     client: ClientId,
     will: Option<Arc<Message>>,
-    /// Set if the claim must be released too: the proposal cost of doing so.
+    /// Set if the claim must be released too: how much that command counts towards the size of a
+    /// proposal.
     release_cost: Option<usize>,
 }
 
@@ -173,6 +175,7 @@ impl Reactor {
     }
 
     fn publish_will(&mut self, message: &Arc<Message>) {
+        // Mutants are deliberate bugs that tests enable.
         if self.shared.is_mutant(Mutant::WillNever) {
             return;
         } else if self.shared.is_mutant(Mutant::WillTwice) {

@@ -1,5 +1,5 @@
-//! Writes buffered output to client sockets. Output is normally flushed once, at the end of the
-//! reactor's turn, to batch system calls.
+//! Writes buffered output to client sockets. Output is normally flushed once, at the end of each
+//! turn of the event loop, to batch system calls.
 
 use std::net::Shutdown;
 
@@ -101,7 +101,7 @@ impl Reactor {
                 if self.sessions[session].session.has_unsent_messages() {
                     let output = self.drive_session(session, Input::Writable);
                     self.on_session_output(session, output);
-                    self.update_member_lag(session, false);
+                    self.update_member_backlog(session, false);
                 }
                 self.continue_replays(session);
             }

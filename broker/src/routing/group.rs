@@ -51,7 +51,7 @@ impl Member {
         }
     }
 
-    pub(super) fn is_online(&self) -> bool {
+    pub(super) fn is_connected(&self) -> bool {
         self.is_connected.load(Ordering::Relaxed)
     }
 
@@ -139,13 +139,13 @@ impl Group {
     }
 
     pub(super) fn has_connected_member(&self) -> bool {
-        self.members.iter().any(Member::is_online)
+        self.members.iter().any(Member::is_connected)
     }
 
     /// Returns whether some connected member has no backlog.
     pub(super) fn has_ready_member(&self) -> bool {
         let mut members = self.members.iter();
-        members.any(|member| member.is_online() && member.backlog() == 0)
+        members.any(|member| member.is_connected() && member.backlog() == 0)
     }
 
     fn index_of(&self, addr: SessionAddr) -> Option<usize> {
@@ -168,7 +168,7 @@ impl Group {
         let backlog = |index: &usize| self.members[*index].backlog();
         let mut connected = eligible
             .clone()
-            .filter(|index| self.members[*index].is_online());
+            .filter(|index| self.members[*index].is_connected());
         let candidates = connected.clone().take(MAX_CANDIDATES);
         let index = match context.strategy.has_affinity() || context.was_refused() {
             true => connected.next(),

@@ -9,8 +9,8 @@
 //! filter with live subscribers, so that other nodes forward to it. A *group* is a shared
 //! subscription, and a *pattern* is a filter without its `$share/GROUP/` prefix.
 //!
-//! `pattern`, `subscriber` and `group` store the subscriptions; `routed` and `target` describe the
-//! result; `redispatch` covers messages that a group member could not take.
+//! `pattern`, `subscriber` and `group` store the subscriptions; `recipients` and `target` describe
+//! the result; `redispatch` covers messages that a group member could not take.
 
 mod group;
 mod pattern;
@@ -64,7 +64,7 @@ pub(crate) struct Router {
     /// Groups that recently lost their last local member. Their undelivered messages may still go
     /// to members on other nodes.
     removed_groups: VecDeque<(GroupNumber, TopicFilter)>,
-    last_group: NonZeroU64,
+    last_group_number: NonZeroU64,
 }
 
 /// One reactor's cache of the patterns that match its recent topics.
@@ -117,7 +117,7 @@ impl Router {
             patterns: Slab::new(),
             groups: BTreeMap::new(),
             removed_groups: VecDeque::new(),
-            last_group: NonZeroU64::MIN,
+            last_group_number: NonZeroU64::MIN,
         }
     }
 
@@ -144,11 +144,11 @@ impl Router {
             };
         };
         let member = Member::new(subscriber, session_number);
-        let (last_group, groups) = (&mut self.last_group, &mut self.groups);
+        let (last_group_number, groups) = (&mut self.last_group_number, &mut self.groups);
         let (existed, is_first) = pattern.join(group, member, || {
-            *last_group = last_group.saturating_add(1);
-            groups.insert(GroupNumber(*last_group), (key, filter.clone()));
-            GroupNumber(*last_group)
+            *last_group_number = last_group_number.saturating_add(1);
+            groups.insert(GroupNumber(*last_group_number), (key, filter.clone()));
+            GroupNumber(*last_group_number)
         });
         SubscribeOutcome {
             existed,
@@ -276,31 +276,31 @@ impl Router {
         this_reactor: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Recipients,
+        recipients: &mut Recipients,
     ) {
         let selection = self.selection_context(message, None);
         let matching = cache.matches(&self.index, message.topic);
-        let stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
+        let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
         let is_logged = self.is_logged_qos(message.meta.qos);
         for key in matching {
             let pattern = &self.patterns[key.0];
             for (reactor, subscribers) in pattern.subscribers().by_reactor() {
                 if reactor == this_reactor {
-                    routed.add(subscribers, message, stamp, sessions);
+                    recipients.add(subscribers, message, match_stamp, sessions);
                 } else if !is_logged || subscribers.iter().any(|subscriber| !subscriber.is_logged())
                 {
-                    routed.other_reactors.insert(reactor);
+                    recipients.other_reactors.insert(reactor);
                 }
             }
             for group in pattern.groups() {
                 if groups.contains(group.number)
                     && let Some(member) = group.choose(&selection)
                 {
-                    routed.add_member(member, group.number, this_reactor);
+                    recipients.add_member(member, group.number, this_reactor);
                 }
             }
         }
-        self.remove_logged_targets(message, routed);
+        self.remove_logged_targets(message, recipients);
     }
 
     /// Returns whether messages of this QoS reach logged subscriptions through the message log.
@@ -309,9 +309,9 @@ impl Router {
     }
 
     /// Removes the targets that will get the message from the log instead.
-    fn remove_logged_targets(&self, message: &MessageRef<'_>, routed: &mut Recipients) {
+    fn remove_logged_targets(&self, message: &MessageRef<'_>, recipients: &mut Recipients) {
         if self.is_logged_qos(message.meta.qos) {
-            routed.targets.retain(|target| !target.is_logged);
+            recipients.targets.retain(|target| !target.is_logged);
         }
     }
 
@@ -324,12 +324,12 @@ impl Router {
         this_reactor: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Recipients,
+        recipients: &mut Recipients,
     ) {
-        self.add_local_subscribers(message, this_reactor, cache, sessions, routed);
+        self.add_local_subscribers(message, this_reactor, cache, sessions, recipients);
         let matching = cache.matches(&self.index, message.topic);
         // A session may match through several subscriptions, and only one needs to be old enough.
-        routed.targets.retain(|target| {
+        recipients.targets.retain(|target| {
             target.is_logged && {
                 let addr = SessionAddr {
                     reactor: this_reactor,
@@ -349,16 +349,22 @@ impl Router {
         (this_reactor, readers): (ReactorNumber, &BTreeMap<SessionKey, V>),
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Recipients,
+        recipients: &mut Recipients,
     ) {
         let addr = |session| SessionAddr {
             reactor: this_reactor,
             session,
         };
         let matching = cache.matches(&self.index, message.topic);
-        let stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
-        let mut add =
-            |subscriber| routed.add(std::slice::from_ref(subscriber), message, stamp, sessions);
+        let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
+        let mut add = |subscriber| {
+            recipients.add(
+                std::slice::from_ref(subscriber),
+                message,
+                match_stamp,
+                sessions,
+            );
+        };
         for key in matching {
             let all_subscribers = self.patterns[key.0].subscribers();
             let Some((_, local)) = all_subscribers
@@ -379,7 +385,7 @@ impl Router {
                 subscribers.for_each(&mut add);
             }
         }
-        routed.targets.retain(|target| {
+        recipients.targets.retain(|target| {
             let client = sessions[target.session].session.client_id();
             self.wants_logged_message(matching, addr(target.session), origin, client)
         });
@@ -410,15 +416,15 @@ impl Router {
         this_reactor: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Recipients,
+        recipients: &mut Recipients,
     ) {
         let matching = cache.matches(&self.index, message.topic);
-        let stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
+        let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
         for key in matching {
             let mut by_reactor = self.patterns[key.0].subscribers().by_reactor();
             if let Some((_, subscribers)) = by_reactor.find(|(reactor, _)| *reactor == this_reactor)
             {
-                routed.add(subscribers, message, stamp, sessions);
+                recipients.add(subscribers, message, match_stamp, sessions);
             }
         }
     }
@@ -431,10 +437,10 @@ impl Router {
         this_reactor: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
-        routed: &mut Recipients,
+        recipients: &mut Recipients,
     ) {
-        self.add_local_subscribers(message, this_reactor, cache, sessions, routed);
-        self.remove_logged_targets(message, routed);
+        self.add_local_subscribers(message, this_reactor, cache, sessions, recipients);
+        self.remove_logged_targets(message, recipients);
     }
 
     /// Chooses another member of `group` for a message that `failed_member` could not take. Adds no
@@ -446,25 +452,25 @@ impl Router {
         reason: RedispatchReason,
         message: &MessageRef<'_>,
         this_reactor: ReactorNumber,
-        routed: &mut Recipients,
+        recipients: &mut Recipients,
     ) {
         let selection = self.selection_context(message, Some((failed_member, reason)));
         if let Some(group) = self.group_by_number(group)
             && let Some(member) = group.choose(&selection)
             && match reason {
                 RedispatchReason::Disconnected { .. } | RedispatchReason::Declined { .. } => {
-                    member.subscriber.addr != failed_member && member.is_online()
+                    member.subscriber.addr != failed_member && member.is_connected()
                 }
                 RedispatchReason::QueueFull { .. } => member.subscriber.addr != failed_member,
             }
         {
-            routed.add_member(member, group.number, this_reactor);
+            recipients.add_member(member, group.number, this_reactor);
         }
-        let remote_targets = routed
+        let remote_targets = recipients
             .remote_members
             .iter_mut()
             .map(|member| &mut member.target);
-        for target in routed.targets.iter_mut().chain(remote_targets) {
+        for target in recipients.targets.iter_mut().chain(remote_targets) {
             target.attempts = reason.attempts();
         }
     }
@@ -510,13 +516,13 @@ impl Router {
         group_number: GroupNumber,
         message: &MessageRef<'_>,
         this_reactor: ReactorNumber,
-        routed: &mut Recipients,
+        recipients: &mut Recipients,
     ) {
         let selection = self.selection_context(message, None);
         if let Some(group) = self.group_by_number(group_number)
             && let Some(member) = group.choose(&selection)
         {
-            routed.add_member(member, group.number, this_reactor);
+            recipients.add_member(member, group.number, this_reactor);
         }
     }
 

@@ -41,7 +41,7 @@ impl Fixture {
     fn add_session(&mut self, number: u64) -> SessionKey {
         let id = format!("client{number}");
         let connect = Connect::new(Version::V5, &id);
-        let assign_id = || ClientId::new("fresh").unwrap();
+        let assign_id = || ClientId::new("assigned").unwrap();
         let params = ConnectParams::negotiate(&connect, &Limits::default(), assign_id).unwrap();
         let now = MonotonicTime::from_millis(1);
         let session = Session::open(params, SessionNumber(number), now);
@@ -84,6 +84,7 @@ impl Fixture {
             .subscribe(subscriber, number, &filter(filter_str));
     }
 
+    /// Routes a message published by the client `client{publisher}`.
     fn route(&mut self, topic: &str, publisher: u64) -> Recipients {
         let mut recipients = Recipients::default();
         let (cache, sessions) = (&mut self.cache, &mut self.sessions);
@@ -332,8 +333,9 @@ fn refused_message_is_offered_to_every_member() {
     let with_affinity = [SharedStrategy::HashTopic, SharedStrategy::Sticky];
     let with_affinity = with_affinity.map(|strategy| (strategy, 4));
     // The members without a backlog may be the ones that refuse the message.
-    let round_robin = [4, 2, 1, 0].map(|busy_count| (SharedStrategy::RoundRobin, busy_count));
-    for (strategy, busy_count) in with_affinity.into_iter().chain(round_robin) {
+    let round_robin =
+        [4, 2, 1, 0].map(|backlogged_count| (SharedStrategy::RoundRobin, backlogged_count));
+    for (strategy, backlogged_count) in with_affinity.into_iter().chain(round_robin) {
         let mut fixture = Fixture::new(strategy);
         let members = [1, 2, 3, 4].map(|number| fixture.add_session(number));
         for (member, index) in members.into_iter().zip(0..) {
@@ -342,7 +344,7 @@ fn refused_message_is_offered_to_every_member() {
             router.set_backlogged(
                 local_addr(member),
                 &filter("$share/g/t"),
-                index < busy_count,
+                index < backlogged_count,
             );
         }
         let first = &fixture.targets("t", 9)[0];

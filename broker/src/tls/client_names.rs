@@ -169,8 +169,10 @@ mod tests {
         assert_eq!(common_name(&in_one_set), None);
         let in_two_sets = [der_element(SET, &one), der_element(SET, &two)].concat();
         assert_eq!(common_name(&in_two_sets), None);
+        // 2.5.4.10 is the organization name.
         let with_other = [one, attribute(&[0x55, 4, 10], UTF8_STRING, b"two")].concat();
         assert_eq!(common_name(&der_element(SET, &with_other)), Some("one"));
+        // 0x1c is the tag of UniversalString, an obsolete type.
         let universal = attribute(COMMON_NAME_OID, 0x1c, b"one");
         assert_eq!(common_name(&der_element(SET, &universal)), None);
         let invalid_utf8 = attribute(COMMON_NAME_OID, UTF8_STRING, &[0xff]);

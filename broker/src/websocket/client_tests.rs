@@ -51,6 +51,7 @@ fn accepts_rfc_6455_example_response() {
 #[test]
 fn rejects_invalid_responses() {
     use ClientError as E;
+    // (index of the line in `RESPONSE` to replace, replacement, expected error)
     let cases = [
         (0, "HTTP/1.1 404 Not Found", E::Refused(404)),
         (0, "HTTP/1.1 200", E::Refused(200)),

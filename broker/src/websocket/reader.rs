@@ -153,29 +153,24 @@ impl Reader {
 
     /// Unmasks and consumes a chunk of the current frame. Returns `None` if a data frame ended
     /// without yielding any bytes.
-    fn read_payload(
-        &mut self,
-        opcode: Opcode,
-        remaining: u64,
-        read_payload: &mut [u8],
-    ) -> Option<Step> {
+    fn read_payload(&mut self, opcode: Opcode, remaining: u64, chunk: &mut [u8]) -> Option<Step> {
         if self.role == Role::Server {
-            self.mask.apply(read_payload);
+            self.mask.apply(chunk);
         }
-        let remaining = remaining - read_payload.len() as u64;
+        let remaining = remaining - chunk.len() as u64;
         self.state = match remaining {
             0 => State::Header,
             _ => State::Payload { opcode, remaining },
         };
         if opcode.is_control() {
-            self.control_payload.extend_from_slice(read_payload);
+            self.control_payload.extend_from_slice(chunk);
             assert!(
                 self.control_payload.len() <= MAX_CONTROL_BYTES,
                 "header validation let through a control frame of {} bytes",
                 self.control_payload.len()
             );
         }
-        match (opcode.is_control(), read_payload.len(), remaining) {
+        match (opcode.is_control(), chunk.len(), remaining) {
             (true, _, 0) => Some(Step::Control(opcode)),
             (false, 0, 0) => None,
             (true, ..) | (false, 0, _) => Some(Step::NeedMore),

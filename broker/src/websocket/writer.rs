@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn long_reason_is_truncated_at_char_boundary() {
-        // The reason may have 123 bytes, so the two-byte character at offset 122 does not fit.
+        // A reason holds at most 123 bytes, so the two-byte character at offset 122 does not fit.
         let reason = format!("{}{}", "x".repeat(122), "é".repeat(10));
         let payload = close_payload(Some(CloseCode::NORMAL), &reason);
         assert_eq!(payload.len(), 124);

@@ -17,7 +17,8 @@ use crate::support::{Client, SHORT_TIMEOUT, TestBroker, message};
 const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
 const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 
-/// Starts a broker that accepts only `USERS`. The user file is deleted when dropped.
+/// Starts a broker that accepts only `USERS`. `file_prefix` names the temporary user file, which is
+/// deleted when dropped.
 fn start_broker(file_prefix: &str) -> (TestBroker, UserFile) {
     let users = UserFile::new(file_prefix, &USERS);
     (
@@ -102,6 +103,7 @@ fn start_reauth(client: &mut Client, scram: &ScramClient<'_>) {
 #[test]
 fn correct_password_is_accepted() {
     let (broker, _users) = start_broker("accepted");
+    // The GS2 headers of clients that do not use channel binding.
     for header in ["n,,", "y,,"] {
         let mut scram = alice();
         scram.gs2_header = header;
@@ -134,7 +136,7 @@ fn wrong_password_and_unknown_user_get_identical_refusals() {
 /// Every challenge is unique, so a proof from one connection is invalid on another.
 #[test]
 fn proof_cannot_be_replayed() {
-    let (broker, _users) = start_broker("fresh");
+    let (broker, _users) = start_broker("proof-replay");
     let (_first_client, challenge) = start_auth(&broker, "id", &alice());
     let (mut other, other_challenge) = start_auth(&broker, "id", &alice());
     assert_ne!(challenge, other_challenge);
@@ -144,7 +146,7 @@ fn proof_cannot_be_replayed() {
 
 #[test]
 fn invalid_auth_method_or_data_in_connect_is_refused() {
-    let (broker, _users) = start_broker("begin");
+    let (broker, _users) = start_broker("invalid-method");
     let client_first = alice().client_first();
     for (method, data, reason) in [
         (
@@ -208,6 +210,8 @@ fn unexpected_packet_during_authentication_is_refused() {
         expect_challenge(&mut client);
         client.expect_refusal(ReasonCode::ProtocolError);
     }
+    // AUTH with reserved flags, without a property length and without a method; a PUBLISH to a
+    // wildcard topic; an oversized AUTH.
     for (bytes, reason) in [
         (&[0xf1, 0x00][..], ReasonCode::MalformedPacket),
         (&[0xf0, 0x01, 0x18], ReasonCode::MalformedPacket),
@@ -277,6 +281,7 @@ fn unexpected_auth_packet_closes_connection() {
         &client_first,
     ));
     client.expect_disconnect(ReasonCode::ProtocolError);
+    // MQTT 3 has no AUTH packet (0xf0).
     let mut client = broker.client(Version::V3_1_1, "old");
     client.send_bytes(&[0xf0, 0x00]);
     client.expect_closed();
@@ -284,7 +289,7 @@ fn unexpected_auth_packet_closes_connection() {
 
 #[test]
 fn messages_flow_during_reauthentication() {
-    let (broker, _users) = start_broker("renewed");
+    let (broker, _users) = start_broker("reauth-traffic");
     let mut client = authenticate(&broker, "alice", alice());
     client.subscribe_to("a", QoS::AtLeastOnce);
     let mut other = authenticate(&broker, "bob", ScramClient::new("bob", "rubber", NONCE));
@@ -344,7 +349,7 @@ fn failed_reauthentication_disconnects_client() {
 /// connection started.
 #[test]
 fn reauthentication_does_not_survive_reconnect() {
-    let (broker, _users) = start_broker("left");
+    let (broker, _users) = start_broker("reauth-reconnect");
     let mut scram = alice();
     let client_first = scram.client_first();
     let connect = Connect {
@@ -354,19 +359,19 @@ fn reauthentication_does_not_survive_reconnect() {
         auth_data: Some(&client_first),
         ..Connect::new(Version::V5, "alice")
     };
-    let mut renewal_challenge = Vec::new();
+    let mut reauth_challenge = Vec::new();
     for _ in 0..2 {
         let mut client = broker.open_socket(Version::V5);
         client.send(&Packet::Connect(connect.clone()));
         let connect_challenge = expect_challenge(&mut client);
         send_proof(&mut client, &mut scram, &connect_challenge);
         client.receive();
-        if !renewal_challenge.is_empty() {
-            send_proof(&mut client, &mut scram, &renewal_challenge);
+        if !reauth_challenge.is_empty() {
+            send_proof(&mut client, &mut scram, &reauth_challenge);
             return client.expect_disconnect(ReasonCode::ProtocolError);
         }
         start_reauth(&mut client, &alice());
-        renewal_challenge = expect_challenge(&mut client);
+        reauth_challenge = expect_challenge(&mut client);
     }
 }
 
@@ -382,8 +387,8 @@ fn only_one_of_two_racing_users_gets_the_client_id() {
         let (mut authenticated, challenge) = start_auth(&broker, id, &scram);
         let mut anonymous = broker.open_socket(Version::V5);
         let connect = Packet::Connect(Connect::new(Version::V5, id));
-        // `view` holds the state lock, so the bystander's SUBSCRIBE blocks the reactor until both
-        // clients' packets have been sent.
+        // `view` holds the lock on the fake cluster state, so the bystander's SUBSCRIBE blocks the
+        // event loop until both clients' packets have been sent.
         broker.control_plane.view(&mut |_| {
             bystander.send_bytes(&[0x82, 0x07, 0, 1, 0, 0, 1, id.as_bytes()[0], 0]);
             std::thread::sleep(Duration::from_millis(50));
@@ -391,6 +396,7 @@ fn only_one_of_two_racing_users_gets_the_client_id() {
             anonymous.send(&connect);
             std::thread::sleep(Duration::from_millis(50));
         });
+        // The second byte of a CONNACK body is its reason code.
         let mut codes = [&mut authenticated, &mut anonymous].map(|client| client.receive().body[1]);
         codes.sort_unstable();
         assert_eq!(codes, [0, ReasonCode::NotAuthorized.byte()]);

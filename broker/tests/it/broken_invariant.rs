@@ -1,4 +1,5 @@
-//! Checks that a broken internal invariant stops the broker and that the panic reaches its owner.
+//! Checks that a broken internal invariant stops the broker and that `Broker::drain` propagates the
+//! panic.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ const NO_REPLIES: Committed = Committed {
     replies: Vec::new(),
 };
 
-/// Violates the `ControlPlane` contract by returning fewer replies than there were commands.
+/// A stand-in for the cluster that violates the `ControlPlane` contract: it returns fewer replies
+/// than there were commands.
 struct FaultyControlPlane {
     /// Whether to run the callback on a detached thread, where a panic would go unnoticed.
     replies_on_other_thread: bool,

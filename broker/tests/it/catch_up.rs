@@ -1,4 +1,5 @@
-//! Persistent sessions that resume far behind the tail of the message log.
+//! Tests of persistent sessions that resume far behind the tail (the newest messages) of the
+//! replicated message log, and must read older messages to catch up.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
@@ -7,7 +8,7 @@ use quorate_mqtt::version::Version;
 use crate::support::{Client, TestBroker, message};
 
 const SESSIONS: usize = 30;
-/// Enough to put every session beyond the range that tail reads cover.
+/// Enough to put every session too far behind to be served by reads of the tail.
 const MESSAGES_PER_SESSION: u8 = 40;
 
 fn resume(broker: &TestBroker, id: &str) -> Client {

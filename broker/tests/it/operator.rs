@@ -166,6 +166,7 @@ fn is_accepted(broker: &TestBroker, connect: &Connect<'_>) -> bool {
     let mut client = broker.open_socket(connect.version);
     client.send(&Packet::Connect(connect.clone()));
     let received = client.receive();
+    // 0x20 is CONNACK. MQTT 3 has no Banned code (0x8a), so the broker sends Not authorized (5).
     assert_eq!(received.first_byte, 0x20);
     let banned_code = if connect.version.is_v5() { 0x8a } else { 5 };
     match received.body[1] {
@@ -181,6 +182,7 @@ fn is_accepted(broker: &TestBroker, connect: &Connect<'_>) -> bool {
 #[test]
 fn banned_client_id_user_or_address_is_refused() {
     let users = UserFile::new("banned", &[("alice", "pencil"), ("bob", "pen")]);
+    // Ban expiry times.
     let past = 1_000;
     let far_future = u64::MAX / 2;
     let subjects = [
@@ -195,10 +197,11 @@ fn banned_client_id_user_or_address_is_refused() {
             connect.password = Some(password);
             connect
         };
-        let alice = as_user("alice", b"pencil", "some");
-        let bob = as_user("bob", b"pen", "other");
+        let alice = as_user("alice", b"pencil", "alice-client");
+        let bob = as_user("bob", b"pen", "bob-client");
         let mallory = as_user("bob", b"pen", "mallory");
         for subject in &subjects {
+            // Whether `alice`, `bob` and `mallory` are accepted.
             let expected = match subject {
                 BanSubject::Client(_) => [true, true, false],
                 BanSubject::User(_) => [false, true, true],

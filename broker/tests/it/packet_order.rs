@@ -1,8 +1,9 @@
 //! Checks that a client's packets take effect in the order it sent them.
 //!
-//! While a packet waits for a cluster commit, later ones queue in the connection's backlog. Most
-//! tests use a requester, which subscribes to `reply` and then publishes to `request`, and a
-//! responder, which subscribes to `request`.
+//! While a packet waits for a cluster commit, later ones queue in the connection's packet backlog.
+//! The tests provoke this by pausing commits in a fake control plane. Most use a requester, which
+//! subscribes to `reply` and then publishes to `request`, and a responder, which subscribes to
+//! `request`.
 
 use std::net::Shutdown;
 use std::num::NonZeroU32;
@@ -29,8 +30,8 @@ const SUBSCRIBE_PACKET_ID: u16 = 9;
 /// of any size overflow it.
 const BACKLOG_PACKETS: u16 = 1_024;
 
-/// Uses one reactor, so `expect_nothing_pending` (a ping round trip) proves that nothing is in
-/// transit.
+/// Uses one event-loop thread, so `expect_nothing_pending` (a ping round trip) proves that nothing
+/// is in transit.
 fn broker_on(transport: ListenerTransport) -> TestBroker {
     let broker = TestBroker::with_config(|config| {
         config.threads = 1;

@@ -193,7 +193,7 @@ fn password_checks_do_not_block_clients_and_overflow_is_refused() {
     let users = UserFile::with_iterations("busy", &[("alice", "pencil")], SLOW_ITERATIONS);
     let broker = TestBroker::with_config(|config| {
         config.authentication = users.auth_config(true);
-        // With one reactor, password checks are queued in arrival order.
+        // With one event-loop thread, password checks are queued in arrival order.
         config.threads = 1;
         config.listeners[0].first_packet_timeout = Duration::from_secs(60);
     });
@@ -244,7 +244,8 @@ fn queued_password_check_times_out() {
         config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
         config.threads = 1;
     });
-    // These time out first, behind a backlog that fits the queue but outlasts the timeout.
+    // The `late` sockets are opened first, so they time out first. Their checks queue behind a
+    // backlog that fits into the queue but takes longer than the timeout.
     let mut late = VERSIONS.map(|version| broker.open_socket(version));
     let mut backlog: Vec<_> = (0..100).map(|_| broker.open_socket(Version::V5)).collect();
     for client in &mut backlog {

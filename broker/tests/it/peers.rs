@@ -1,5 +1,8 @@
 //! Tests of a broker as a cluster member: its behaviour once its lease has expired, and its
 //! handling of valid and invalid messages forwarded by other nodes (peers).
+//!
+//! The lease is the time for which a node may serve clients without contacting the leader. A node's
+//! incarnation increases whenever it restarts or rejoins.
 
 #[path = "../../../transport/tests/it/support/mod.rs"]
 mod network;
@@ -49,7 +52,8 @@ impl Serve for BrokerService {
     }
 }
 
-/// Returns a view with node 1, which is under test, and node 2 in its second incarnation.
+/// Returns a cluster view (a node's copy of the cluster state) with node 1, which is under test,
+/// and node 2 in its second incarnation.
 fn two_node_view() -> ClusterView {
     let mut view = ClusterView::new(1);
     view.set_local_node(NodeId::new(1));
@@ -78,7 +82,8 @@ fn opening_frame() -> Vec<u8> {
     [&[0], &LINK_ID.to_le_bytes()[..], &1_u64.to_le_bytes()[..]].concat()
 }
 
-/// Encodes a batch frame on lane 0 that holds one QoS 0 message.
+/// Encodes a batch frame (kind 1) that holds one QoS 0 message without properties. It uses lane 0;
+/// a lane is a sequence of batches that is delivered in order.
 fn batch_frame(sequence: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
     let mut bytes = vec![1, 0];
     bytes.extend(sequence.to_le_bytes());
@@ -144,8 +149,8 @@ fn expired_lease_withholds_logged_messages() {
 }
 
 /// The SUBACK waits for a commit even though another client has the same filter, because the
-/// cluster may have removed the route. A QoS 2 publish waits for the lease, but PINGREQ is still
-/// answered.
+/// cluster may have removed this node's route for that filter. A QoS 2 publish waits for the lease,
+/// but PINGREQ is still answered.
 #[test]
 fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
@@ -206,7 +211,7 @@ async fn persistent_subscription_waits_until_visible_on_all_nodes() {
     );
     client.subscribe_to("u", QoS::AtMostOnce);
     cluster.control_plane.take_visibility_waits();
-    // A repeated SUBSCRIBE waits for the revision of the original one.
+    // A repeated SUBSCRIBE waits for the same cluster state revision as the original one.
     client.subscribe_to("t", QoS::ExactlyOnce);
     assert_eq!(cluster.control_plane.take_visibility_waits(), waits);
 }
@@ -323,6 +328,7 @@ async fn invalid_peer_frames_are_rejected_without_affecting_others() {
     let mut subscriber = cluster.subscriber("s").await;
     let broker = &cluster.broker;
     let invalid_frames: [Vec<u8>; 7] = [
+        // An unknown frame kind, a truncated batch, and a valid message followed by garbage.
         vec![9, 9, 9],
         vec![1, 0, 1],
         [batch_frame(1, "t", b"1"), vec![0xff; 9]].concat(),

@@ -1,5 +1,5 @@
-//! Tests of persistent sessions: what the broker commits to the cluster state and the message log,
-//! and what clients see when they resume.
+//! Tests of persistent sessions: what the broker commits to the cluster state and to the message
+//! log (the replicated store of their messages), and what clients see when they resume.
 
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
@@ -18,8 +18,9 @@ fn persistent_connect(client_id: &str) -> Connect<'_> {
     connect
 }
 
-/// The aborted reconnect claims the client ID again, which invalidates the checkpoint made under
-/// the old claim. The broker must repeat the checkpoint.
+/// A checkpoint commits a session's progress, and is valid only under the current claim (ownership)
+/// of the client ID. The aborted reconnect makes a new claim, so the broker must repeat the
+/// checkpoint.
 #[test]
 fn progress_is_checkpointed_after_aborted_reconnect() {
     let broker = TestBroker::start();
@@ -136,7 +137,8 @@ fn publish_for_reason_code(publisher: &mut Client, topic: &str, qos: QoS) -> Rea
     }
 }
 
-/// Without a cluster view, the broker cannot tell whether a session on any node needs the message.
+/// Without its copy of the cluster state (the view), the broker cannot tell whether a session on
+/// any node needs the message.
 #[test]
 fn publish_is_not_acked_without_a_cluster_view() {
     let broker = TestBroker::start();

@@ -1,5 +1,8 @@
 //! Checks that a broker with several reactors (event-loop threads, each with its own clients)
 //! behaves like a single one, including when cluster commits are delayed or fail.
+//!
+//! The broker proposes a *claim* to the cluster to become the owner of a client ID, and a *route*
+//! to receive the messages that match a topic filter.
 
 use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};

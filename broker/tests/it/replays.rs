@@ -71,6 +71,7 @@ fn repeated_subscribe_queues_one_retained_replay() {
     let mut client = broker.client(Version::V3_1_1, "client");
     client.subscribe_to("t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
+    // One more than the default in-flight window of 32.
     for _ in 0..33 {
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
     }

@@ -38,7 +38,7 @@ fn pending_payloads(client: &mut Client) -> Vec<Vec<u8>> {
 }
 
 /// The subscriber receives the newer message live, but the older one is still the retained message
-/// when its route commits.
+/// when its subscription commits.
 #[test]
 fn stale_retained_message_is_not_sent_after_newer_live_one() {
     for newer in [&b"new"[..], b""] {

@@ -120,6 +120,7 @@ fn max_sessions_limits_persistent_sessions() {
     let mut third = Connect::new(Version::V3_1_1, "three");
     third.clean_start = false;
     let code = broker.open_socket(Version::V3_1_1).try_connect(&third);
+    // MQTT 3 has no Quota exceeded code; 3 is Server unavailable.
     assert_eq!(code, 3);
     // A clean session does not count towards the limit.
     broker.client(Version::V3_1_1, "three").disconnect();

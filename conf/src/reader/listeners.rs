@@ -34,8 +34,9 @@ impl SectionPath {
 }
 
 impl Reader<'_> {
-    /// Reads all listeners. On a core-only node the built-in default listener is skipped; listeners
-    /// that the user configured are still read, so that validation can reject them.
+    /// Reads all listeners. A core-only node serves no clients, so there the built-in default
+    /// listener is skipped; listeners that the user configured are still read, so that validation
+    /// can reject them.
     pub(super) fn listeners(
         &mut self,
         roles: Option<Roles>,

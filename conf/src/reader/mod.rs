@@ -40,7 +40,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) warnings: Vec<Problem>,
 }
 
-/// Leaves room for a few entries of the largest message size in each shard of the message log.
+/// The log of messages for persistent sessions is split into shards. This size leaves room for a
+/// few maximum-size entries in each.
 const MIN_LOG_BYTES: u64 = 64_000_000;
 
 const AUTO_THREADS: &str = "auto";
@@ -195,6 +196,7 @@ impl<'a> Reader<'a> {
         })
     }
 
+    /// Reads `transport.dial`, which overrides the addresses at which this node reaches its peers.
     fn dial(&mut self) -> Option<BTreeMap<NodeName, HostPort>> {
         let mut dial = BTreeMap::new();
         let problem_count = self.problems.len();

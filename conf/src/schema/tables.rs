@@ -13,21 +13,21 @@ pub(crate) const SECTIONS: [Section; 20] = [
     section("cluster.k8s", &[&K8S]),
     section("transport", &[&TRANSPORT]),
     section("broker", &[&BROKER]),
-    section("listeners.tcp.*", &[&BIND_TCP, &LISTENER, &BEHIND_PROXY]),
+    section("listeners.tcp.*", &[&BIND_TCP, &LISTENER, &PROXY_PROTOCOL]),
     section(
         "listeners.tls.*",
-        &[&BIND_TLS, &LISTENER, &BEHIND_PROXY, &CERTIFICATES, &TLS],
+        &[&BIND_TLS, &LISTENER, &PROXY_PROTOCOL, &CERTIFICATES, &TLS],
     ),
     section(
         "listeners.ws.*",
-        &[&BIND_WS, &LISTENER, &BEHIND_PROXY, &WEBSOCKET],
+        &[&BIND_WS, &LISTENER, &PROXY_PROTOCOL, &WEBSOCKET],
     ),
     section(
         "listeners.wss.*",
         &[
             &BIND_WSS,
             &LISTENER,
-            &BEHIND_PROXY,
+            &PROXY_PROTOCOL,
             &CERTIFICATES,
             &TLS,
             &WEBSOCKET,
@@ -136,7 +136,7 @@ const LISTENER: [Key; 6] = [
     number("max_messages_rate", Some("off")),
 ];
 
-const BEHIND_PROXY: [Key; 1] = [boolean("proxy_protocol", "false")];
+const PROXY_PROTOCOL: [Key; 1] = [boolean("proxy_protocol", "false")];
 
 const CERTIFICATES: [Key; 4] = [
     string("cert", None),

@@ -1,5 +1,10 @@
 //! The control RPC service of a core: status reports, leave requests, lease renewal, certificate
-//! renewal, and client and session listings for other cluster members.
+//! renewal, and client and session listings for other cluster members. Cores are the Raft members;
+//! *replicants* only serve MQTT clients.
+//!
+//! A node may serve clients only while it holds a *lease*, granted to one *incarnation* (run) of
+//! that node. The *watermark* is the highest revision (Raft index) that all such nodes have
+//! applied.
 //!
 //! Only the Raft leader removes members or renews leases, and it first confirms that a majority of
 //! the voters is reachable.
@@ -49,6 +54,7 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves control requests. Background tasks also use it to reach the state and other nodes.
 pub(crate) struct ControlService {
+    /// Handle to the replicated cluster state.
     pub(crate) core: Core,
     pub(crate) name: NodeName,
     pub(crate) version: String,
@@ -61,8 +67,10 @@ pub(crate) struct ControlService {
     pub(crate) platform: Arc<dyn Platform>,
     /// Returns the number of connected MQTT clients, or `None` if this node has no broker.
     pub(crate) client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
+    /// This node's broker, which supplies the details of its clients.
     pub(crate) forward_handler: Arc<dyn ForwardHandler>,
     pub(crate) leases: LeaseTable,
+    /// This core's replicas of the message log shards.
     pub(crate) shards: Arc<Shards>,
     pub(crate) clock: Arc<dyn WallClock>,
 }

@@ -1,5 +1,5 @@
 //! The `CoreNode` methods behind the admin API: cluster status, membership history, message log
-//! statistics and join tokens.
+//! statistics and join tokens (expiring credentials that admit a node to the cluster).
 //!
 //! Status works without a quorum. History and token operations need one.
 

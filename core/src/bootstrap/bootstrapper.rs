@@ -1,9 +1,13 @@
-//! The bootstrap task: probes the discovered cores until this core joins or forms a cluster.
+//! The bootstrap task: probes the discovered cores (Raft nodes) until this core joins or forms a
+//! cluster.
 //!
 //! `BootstrapState` decides each step; this module does the I/O. To avoid forming two clusters,
 //! each core durably *promises* to one *founder*, which needs promises from the expected number of
-//! cores. Once this core is a member, the task warns about other clusters of the same name and
-//! rediscovers member addresses while there is no leader.
+//! cores. The founder then *claims* the cluster: it registers the cluster's ID with the discovery
+//! backend, which may refuse if it knows another.
+//!
+//! Once this core is a member, the task warns about other clusters of the same name and rediscovers
+//! member addresses while there is no leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -289,8 +293,8 @@ impl Bootstrapper {
             .iter()
             .filter_map(|(address, result)| match result.as_ref().err()? {
                 error if error.is_ignorable() => None,
-                ProbeError::Connection(JoinConnectionError::Unreachable { attempts: tried }) => Some(format!(
-                    "{tried}; start that core, which may already be in a cluster, or correct the \
+                ProbeError::Connection(JoinConnectionError::Unreachable { attempts: failures }) => Some(format!(
+                    "{failures}; start that core, which may already be in a cluster, or correct the \
                      address"
                 )),
                 error => Some(format!("{address}: {error}")),

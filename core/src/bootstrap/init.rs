@@ -1,7 +1,8 @@
 //! Forms a new cluster with this node as its only member.
 //!
-//! The identity with the new cluster's ID is persisted first. Every later step is idempotent, so
-//! formation resumes safely after a crash.
+//! The node's identity file, with the new cluster's ID, is persisted first. Every later step is
+//! idempotent, so formation resumes safely after a crash. If discovery is configured, the ID is
+//! also *claimed*: registered with the discovery backend so that no other cluster forms.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,6 +40,7 @@ pub enum InitError {
     /// The discovery backend did not register this cluster, for example because it knows another.
     #[error("{0}")]
     ClaimFailed(String),
+    /// During automatic bootstrap, this node agreed to be part of the cluster that `founder` forms.
     #[error("this node has already promised to form a cluster with {founder}")]
     Promised { founder: NodeName },
     #[error(transparent)]

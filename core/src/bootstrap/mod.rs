@@ -1,4 +1,4 @@
-//! How a core that is not in a cluster forms or finds one.
+//! How a core (a Raft node) that is not in a cluster forms or finds one.
 //!
 //! Cores that start together must form exactly one cluster. They probe each other, and each gives
 //! one durable *promise* to a *founder*, which forms the cluster once it has enough promises.

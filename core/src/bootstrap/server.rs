@@ -1,7 +1,10 @@
-//! The bootstrap server: responds to probes from other cores while this core is not in a cluster.
+//! The bootstrap server: responds to probes from other cores (Raft nodes) while this core is not in
+//! a cluster.
 //!
-//! A probe may ask for this core's *promise* to form a cluster with one founder. The core holds at
-//! most one promise at a time and persists it before responding.
+//! A probe is authenticated with the *cookie*, a secret shared by all nodes. It may ask for this
+//! core's *promise* to form a cluster with one founder. The core holds at most one promise at a
+//! time and persists it before responding. A *join-only* core has been in a cluster before and does
+//! not help to form another.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! Prepares a core's identity at startup: validates the stored identity against the configuration,
-//! increments the incarnation, and creates the credentials of a cluster founder.
+//! Prepares a core's persistent identity at startup: validates it against the configuration,
+//! increments the incarnation (a counter of the node's runs), and creates the credentials of a
+//! cluster founder.
 
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
@@ -71,8 +72,8 @@ fn check_external_certificate(settings: &NodeSettings) -> Result<(), NodeError> 
     })
 }
 
-/// Creates the membership for a new single-node cluster. Reuses the cluster ID that this node has
-/// already promised or claimed, if any.
+/// Creates the membership for a new single-node cluster. Reuses the cluster ID that an earlier,
+/// unfinished attempt to form a cluster has persisted, if any.
 pub(crate) fn single_node_membership(
     context: &NodeContext,
     state: &MembershipState,
@@ -102,6 +103,7 @@ pub(crate) fn founding_membership(
     cluster: ClusterId,
 ) -> Result<Membership, NodeError> {
     let now = context.clock.now();
+    // A cluster's first CA has serial 1.
     let authority = CertificateAuthority::generate(cluster, 1, now)?;
     let key = NodeKey::generate()?;
     let identity = PeerIdentity::for_node(cluster, node, context.settings.roles);

@@ -1,5 +1,8 @@
-//! Records the view changes of each applied Raft entry in a ring buffer, from which replicants poll
-//! them.
+//! Records the changes of each applied Raft entry in a ring buffer, the *feed*.
+//!
+//! Replicants (broker nodes outside Raft) poll the feed to update their *view*, the part of the
+//! cluster state that they hold. A replicant's position is *pinned*, so that the entries it still
+//! needs are not evicted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,7 +17,7 @@ use crate::state::observer::ApplyObserver;
 
 /// Size limit of the ring, unless entries are pinned.
 const RING_BYTES: usize = 64 << 20;
-/// Changes per response. Larger entries are paged.
+/// Size limit of the changes in one response. Larger entries are paged.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// An apply observer that records each entry for the feed, then passes it on to the observer it
@@ -137,7 +140,7 @@ impl ApplyObserver for FeedLog {
 fn position_of(state: &ClusterState) -> FeedPosition {
     FeedPosition {
         revision: state.revision(),
-        chain: state.chain_hash(),
+        chain_hash: state.chain_hash(),
         digest: state.view().digest(),
     }
 }

@@ -1,5 +1,9 @@
 //! The feed: the ordered stream of view changes that replicants poll from a core.
 //!
+//! Cores are the Raft members. Replicants serve MQTT clients outside Raft, and hold only a part of
+//! the cluster state, the *view*. The *visibility watermark* is the highest revision (Raft index)
+//! that every client-serving node has applied.
+//!
 //! ```text
 //! applied entries ──> FeedLog (Ring) ──┐
 //!                                      ├──> FeedServer ── updates, snapshot chunks ──> replicant

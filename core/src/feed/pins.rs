@@ -1,4 +1,5 @@
-//! Pins keep feed entries from being trimmed while an active replicant still needs them.
+//! Pins keep entries in the feed, the buffer of recent state changes that replicants (broker nodes
+//! outside Raft) poll, from being evicted while an active replicant still needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,9 @@
-//! A size-limited buffer of the most recent Raft entries, in the form that replicants receive:
-//! encoded view changes, and notices addressed to individual nodes. Revisions in the ring are
-//! contiguous.
+//! A size-limited buffer of the most recent Raft entries, in the form that replicants (broker nodes
+//! outside Raft) poll as their *feed*.
+//!
+//! An entry consists of encoded changes to the *view*, the part of the cluster state that
+//! replicants hold, and *notices* addressed to individual nodes, such as a client takeover.
+//! Revisions (Raft indexes) in the ring are contiguous.
 
 use std::collections::VecDeque;
 
@@ -16,7 +19,7 @@ use super::pins::Pins;
 pub(crate) struct FeedPosition {
     pub(crate) revision: Revision,
     /// Hash chained over all entries up to `revision`. Tells diverged histories apart.
-    pub(crate) chain: Digest,
+    pub(crate) chain_hash: Digest,
     /// Digest of the view at `revision`.
     pub(crate) digest: Digest,
 }
@@ -42,7 +45,8 @@ pub(crate) struct RingRange {
     pub(crate) notices: Vec<Notice>,
 }
 
-/// Pinned entries may grow the ring to this multiple of its limit.
+/// Entries that a replicant still needs (see `Ring::pin`) may grow the ring to this multiple of its
+/// limit.
 const PINNED_GROWTH: usize = 8;
 /// Approximate memory used by an entry, excluding its changes and notices.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
@@ -129,11 +133,11 @@ impl Ring {
         &self,
         node: NodeId,
         revision: Revision,
-        chain: Digest,
+        chain_hash: Digest,
         mut offset: usize,
         max_bytes: usize,
     ) -> Result<Option<RingRange>, ResyncReason> {
-        let first_index = self.index_after(revision, chain)?;
+        let first_index = self.index_after(revision, chain_hash)?;
         let mut range = RingRange {
             end: first_index
                 .checked_sub(1)
@@ -170,9 +174,9 @@ impl Ring {
         Ok((!is_empty).then_some(range))
     }
 
-    /// Returns the index of the entry after `revision`, provided that `chain` matches this core's
-    /// history.
-    fn index_after(&self, revision: Revision, chain: Digest) -> Result<usize, ResyncReason> {
+    /// Returns the index of the entry after `revision`, provided that `chain_hash` matches this
+    /// core's history.
+    fn index_after(&self, revision: Revision, chain_hash: Digest) -> Result<usize, ResyncReason> {
         let Some(index) = revision.get().checked_sub(self.base.revision.get()) else {
             return Err(ResyncReason::TooFarBehind);
         };
@@ -182,7 +186,7 @@ impl Ring {
             Some(previous) => self.entries.get(previous).map(|entry| entry.position),
         };
         match position {
-            Some(position) if position.chain == chain => Ok(index),
+            Some(position) if position.chain_hash == chain_hash => Ok(index),
             Some(_) => Err(ResyncReason::HistoryMismatch),
             // The replicant is ahead of this core, which has nothing to send until it catches up.
             None => Ok(self.entries.len()),
@@ -207,7 +211,7 @@ mod tests {
     fn position(revision: u64) -> FeedPosition {
         FeedPosition {
             revision: Revision::new(revision),
-            chain: Digest::new(u128::from(revision) + 1_000),
+            chain_hash: Digest::new(u128::from(revision) + 1_000),
             digest: Digest::new(u128::from(revision) + 2_000),
         }
     }
@@ -216,10 +220,10 @@ mod tests {
     fn ring(end: u64, limit: usize) -> Ring {
         let mut ring = Ring::new(position(10), limit);
         for revision in 11..=end {
-            let changes = if revision % 2 == 0 { 10 } else { 0 };
+            let change_bytes = if revision % 2 == 0 { 10 } else { 0 };
             ring.push(RingEntry {
                 position: position(revision),
-                changes: vec![revision as u8; changes],
+                changes: vec![revision as u8; change_bytes],
                 notices: Vec::new(),
             });
         }
@@ -234,7 +238,7 @@ mod tests {
         ring.read_after(
             NODE,
             Revision::new(revision),
-            position(revision).chain,
+            position(revision).chain_hash,
             0,
             max_bytes,
         )
@@ -375,8 +379,15 @@ mod tests {
         let mut ring = ring(12, 10);
         let changes: Vec<u8> = (0..250).collect();
         append(&mut ring, 1, &changes);
-        let read =
-            |offset| ring.read_after(NODE, Revision::new(12), position(12).chain, offset, 100);
+        let read = |offset| {
+            ring.read_after(
+                NODE,
+                Revision::new(12),
+                position(12).chain_hash,
+                offset,
+                100,
+            )
+        };
         for offset in [0, 100] {
             let page = read(offset).unwrap().unwrap();
             assert_eq!((page.end, page.changes.len()), (position(12), 0));

@@ -1,5 +1,8 @@
-//! Serves the feed RPCs of replicants: long polls for view changes, snapshot chunks, and proposals
-//! to relay to the leader. Each poll also counts as a heartbeat for the replicant's lease.
+//! Serves the *feed* RPCs of replicants (broker nodes outside Raft): long polls for changes to
+//! their *view* of the cluster state, snapshot chunks, and proposals to relay to the leader.
+//!
+//! Each poll also counts as a heartbeat for the replicant's *lease*, its permission to serve
+//! clients. A lease belongs to one *incarnation* (run) of a node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +37,7 @@ pub(crate) struct FeedServer {
     log: Arc<FeedLog>,
     subscribers: Arc<FeedSubscribers>,
     transfers: Transfers,
+    /// The visibility watermark: the highest revision that every node with a lease has applied.
     watermark: watch::Receiver<Revision>,
     refusals: Arc<RefusalLog>,
 }
@@ -139,8 +143,8 @@ impl FeedServer {
         loop {
             log_changed.borrow_and_update();
             let visible = *watermark.borrow_and_update();
-            // Read before the log's last revision, so that the reported `end` covers every entry
-            // that the lease depends on.
+            // Read before the log's last revision, so that the reported `core_revision` covers
+            // every entry that the lease depends on.
             let granted_seq = self.subscribers.granted_seq(from.node);
             let range = match self.log.read_after(from.node, &poll) {
                 Ok(range) => range,
@@ -164,7 +168,7 @@ impl FeedServer {
                     None => empty_update,
                     Some(range) => FeedUpdate {
                         revision: range.end.revision,
-                        chain_hash: range.end.chain,
+                        chain_hash: range.end.chain_hash,
                         digest: Some(range.end.digest),
                         changes: range.changes,
                         partial: range.partial,

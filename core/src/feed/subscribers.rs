@@ -1,5 +1,9 @@
-//! Tracks the replicants that poll this core's feed: their latest poll, the revision they have
-//! processed, and how much of this the leader knows. The lease agent reports both to the leader.
+//! Tracks the replicants (broker nodes outside Raft) that poll this core for state changes: their
+//! latest poll, the revision they have processed, and how much of this the leader knows.
+//!
+//! The lease agent reports polls and progress to the leader, which in return renews each
+//! replicant's *lease*, its permission to serve clients. An `Origin` identifies one incarnation
+//! (run) of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,5 @@
-//! View snapshots being sent to replicants, one chunk per request and at most one transfer per
-//! replicant.
+//! Snapshots of the cluster state being sent to replicants (broker nodes outside Raft), one chunk
+//! per request and at most one transfer per replicant.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,9 @@
 //! The lease agent: background tasks with which a core renews leases and reports progress to the
-//! leader, for itself and for the replicants that poll it. On the leader, it also marks nodes down
-//! whose leases have expired.
+//! leader, for itself and for the replicants (broker nodes outside Raft) that poll it. On the
+//! leader, it also marks nodes down whose leases have expired.
+//!
+//! A node may serve MQTT clients only while it holds a lease. Progress is measured in revisions
+//! (Raft indexes).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,10 @@
-//! Leases and the visibility watermark, on the cores.
+//! Leases and the visibility watermark, on the cores (the Raft members).
 //!
 //! A node may serve clients only while it holds a lease from the leader. The visibility watermark
-//! is the highest revision that all such nodes have processed.
+//! is the highest revision (Raft index) that all such nodes have processed.
 //!
-//! - `agent`: runs on every core; renews leases and reports progress for the core and its
-//!   replicants.
+//! - `agent`: runs on every core; renews leases and reports progress for the core and for the
+//!   replicants (broker nodes outside Raft) that poll it.
 //! - `table`: the leader's record of lease deadlines and progress.
 
 pub(crate) mod agent;

@@ -1,10 +1,14 @@
-//! The leader's lease table: tracks which client-serving nodes are alive and which revision each
-//! has processed (applied and acted on). The lowest of those revisions is the visibility watermark.
+//! The leader's lease table: tracks which client-serving nodes are alive and which revision (Raft
+//! index) each has processed, that is, applied and acted on. The lowest of those revisions is the
+//! visibility watermark.
+//!
+//! A node may serve clients only while it holds a lease, which belongs to one *incarnation* (run)
+//! of that node. Replicants are not Raft members and renew theirs through a core:
 //!
 //! ```text
-//! replicant ── poll ──> its core ── Renew, Progress ──> leader ── no renewal ──> ExpireLease
-//!     ^                    ^                              |
-//!     `────────────────────┴────── lease, watermark ──────'
+//! replicant ── poll ──> its core ── RenewLeases, Progress ──> leader ── no renewal ──> ExpireLease
+//!     ^                    ^                                    |
+//!     `────────────────────┴───────── lease, watermark ─────────'
 //! ```
 //!
 //! Clocks are never compared across nodes. A node counts its lease from when it sent the request

@@ -1,5 +1,6 @@
-//! The admission service: verifies a joining node's token or cookie, adds the node to the cluster
-//! state and issues its certificate.
+//! The admission service: verifies a joining node's credential, adds the node to the cluster state
+//! and issues its certificate. The credential is a *token* created by an operator, or the *cookie*,
+//! a secret shared by all nodes.
 //!
 //! Callers are not members yet, so every request must carry a proof bound to its TLS session.
 //! Admission is idempotent: a node that lost the response can repeat its request.
@@ -187,7 +188,7 @@ impl AdmissionService {
         application: &JoinApplication,
     ) -> Result<KnownCores, AdmissionRefusal> {
         let node = application.candidate.id;
-        let cookie_tag = match (&application.proof, &self.context.settings.cookie) {
+        let cookie_proof = match (&application.proof, &self.context.settings.cookie) {
             (Proof::Cookie { .. }, Some(cookie)) => Some(cookie.prove(Prover::Member, session)),
             _ => None,
         };
@@ -198,7 +199,7 @@ impl AdmissionService {
                 cluster: self.cluster,
                 cluster_name,
                 cores: core_peers(state, node),
-                cookie_proof: cookie_tag,
+                cookie_proof,
             })
         });
         read.value

@@ -6,6 +6,9 @@
 //! finish: CA n is removed
 //! ```
 //!
+//! Cores (the Raft members) hold the CA keys and issue their own certificates. Replicants (the
+//! other nodes) get theirs from a core.
+//!
 //! A core that is down when the new CA is added can still connect later: no node presents a
 //! certificate from the new CA until every core trusts it.
 
@@ -251,8 +254,8 @@ async fn install_credentials(
 
 impl CoreNode {
     /// Starts a CA rotation by adding a new CA. Once all cores trust it, each gets a certificate
-    /// from it. The old CA stays trusted until [`CoreNode::finish_rotation`].
-    pub async fn rotate_authority(&self) -> Result<(), QueryError> {
+    /// from it. The old CA stays trusted until [`CoreNode::finish_ca_rotation`].
+    pub async fn rotate_ca(&self) -> Result<(), QueryError> {
         if self.inner.context.settings.pki.is_some() {
             return Err(QueryError::ExternalCa);
         }
@@ -276,7 +279,7 @@ impl CoreNode {
 
     /// Removes the old CA. Fails while a member may still need it, because the member is
     /// unreachable or has no certificate from the new CA yet.
-    pub async fn finish_rotation(&self) -> Result<(), QueryError> {
+    pub async fn finish_ca_rotation(&self) -> Result<(), QueryError> {
         let status = self.confirmed_status().await?;
         if status.ca_count < 2 {
             return Err(QueryError::NoRotation);
@@ -328,6 +331,7 @@ mod tests {
 
     #[test]
     fn new_ca_is_trusted_before_switching_certificate() {
+        // Certificates are valid for 90 days, so renewal is due after 60.
         let day_ms = 24 * 3600 * 1000;
         let at_day = |days: u64| Timestamp::new(days * day_ms);
         let (old_only, both) = (vec![test_ca(1)], vec![test_ca(1), test_ca(2)]);

@@ -1,4 +1,4 @@
-//! The joining core's side of a join.
+//! Joins this core (a Raft node) to an existing cluster.
 //!
 //! ```text
 //! intent persisted -> admitted -> new identity persisted -> learner -> voter
@@ -39,7 +39,7 @@ const MAX_SEED_ADDRESSES: usize = 16;
 pub struct JoinOptions {
     /// The `host:port` of any core of the target cluster.
     pub core: String,
-    /// `None` to authenticate with the cookie.
+    /// `None` to authenticate with the cookie, the secret shared by all nodes.
     pub token: Option<JoinToken>,
     /// Whether this node's existing data may be discarded.
     pub may_wipe: bool,

@@ -1,4 +1,5 @@
-//! The leaving core's side of leaving a cluster, and the client side of `force-leave`.
+//! Removes this core (a Raft node) from its cluster, and requests the forced removal of other nodes
+//! (`quorate cluster force-leave`). The leader carries out both.
 //!
 //! A leaving core keeps taking part in Raft until the others have removed it: a group of two cannot
 //! shrink to one without its vote.
@@ -43,7 +44,7 @@ pub enum LeaveError {
     UnknownNode(NodeName),
     #[error("the cluster is unavailable: {0}")]
     Unavailable(String),
-    /// The removal is committed but timed out here. The leader will complete it.
+    /// The removal is committed, but waiting for it timed out. The leader will complete it.
     #[error(
         "the node's removal is still in progress; other cores may have to replicate its messages \
          first"
@@ -318,6 +319,7 @@ impl NodeInner {
 async fn transfer_leadership(active: &Arc<ActiveMember>) {
     let _yield_guard = active.core.yield_leadership();
     let metrics = active.core.metrics();
+    // Election slots and node IDs. A lower slot means a shorter election timeout.
     let mut successors: Vec<(u32, NodeId)> = active
         .core
         .read_stale(|state| {

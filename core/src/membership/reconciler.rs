@@ -1,5 +1,6 @@
 //! The leader's side of joins and leaves: moves a Raft group's voters and learners towards the
-//! replicated member table, one step at a time.
+//! replicated member table, one step at a time. A member that has asked to leave is marked
+//! *retiring* in that table.
 //!
 //! The reconciler keeps no state, so any leader can finish a change that another one started. A
 //! core joins the metadata group first and leaves it last, after leaving all message log shards.

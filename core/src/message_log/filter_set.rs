@@ -1,5 +1,5 @@
-//! Matches messages in the log against a set of topic filters, each of which applies from a given
-//! revision or offset.
+//! Matches messages in the message log against a set of topic filters, each of which applies from a
+//! given revision of the cluster state or from a given log offset.
 
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::FetchedMessage;

@@ -20,7 +20,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// Transfers leadership once the target and the log have been unchanged for the `rebalance_quiet`
-/// period. Runs until this core's incarnation ends.
+/// period. Runs until this core stops or rejoins the cluster.
 pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     let (mut quiet_since, mut previous) = (Instant::now(), None);
     loop {
@@ -37,8 +37,8 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     }
 }
 
-/// If this core leads the shard but is not its preferred leader, returns the preferred leader and
-/// the last log index, provided that it has replicated the whole log.
+/// If this core leads the shard and the preferred leader is another core that has replicated the
+/// whole log, returns that core and the last log index.
 fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, Revision)> {
     let metrics = shard.replica.metrics();
     if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_quorum() {
@@ -56,7 +56,8 @@ fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, R
     if voters.is_empty() || voters.len() != metrics.voters.len() {
         return None;
     }
-    // With three cores, this selects the one that `Shard::start` gives the first election slot.
+    // With three cores, this selects the one to which `Shard::start` gives the first election slot,
+    // and so the shortest election timeout.
     let index = (voters.len() - usize::from(shard.number) % voters.len()) % voters.len();
     let (preferred, last_log) = (voters[index], metrics.last_log?);
     let is_caught_up = metrics.matched.get(&preferred).copied().flatten() == Some(last_log);

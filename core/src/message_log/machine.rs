@@ -2,7 +2,8 @@
 //!
 //! The messages themselves stay in the Raft log, so a snapshot must not cover entries that are
 //! still needed. The machine keeps copies of its state at intervals (*snapshot points*) and
-//! snapshots the oldest of them.
+//! snapshots the oldest of them. Messages that are no longer needed are first *trimmed* (made
+//! unreadable); the Raft log is *purged* later. A `Revision` is a Raft index.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;

@@ -15,6 +15,7 @@ pub(super) struct OffsetIndex {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IndexEntry {
+    /// The entry's index in the Raft log.
     pub(super) revision: Revision,
     /// Offset of the entry's first message.
     pub(super) first_offset: Offset,

@@ -1,5 +1,6 @@
-//! Serves message log requests: appends, reads and shared-subscription fetches. Replicants reach it
-//! by RPC, and a core's own broker through the methods on `CoreNode`.
+//! Serves requests to the message log, which stores messages for persistent sessions: appends,
+//! reads and shared-subscription fetches. Replicants (broker nodes outside Raft) reach it by RPC,
+//! and a core's own broker through the methods on `CoreNode`.
 //!
 //! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* scans the
 //! backlog of specific sessions.
@@ -94,8 +95,9 @@ impl LogServer {
         Ok(LogResponse::Proposed { outcome })
     }
 
-    /// Checks that the caller's incarnation is up. A certificate can outlive its membership, and a
-    /// node that is marked down has no routes, so its reads would silently skip messages.
+    /// Checks that the caller's incarnation (its current run) is up. A certificate can outlive its
+    /// membership, and a node that is marked down has no routes, so its reads would silently skip
+    /// messages.
     fn check_live(&self, from: &KnownPeer) -> Result<(), FeedRefusal> {
         let is_live = self.control.core.read_stale(|state| {
             let member = state.view().member(from.node);
@@ -167,8 +169,8 @@ async fn serve_read(
         return catch_up(shard, core, node, &read.sessions, deadline).await;
     }
     let mut cache = MatchCache::new(CACHED_TOPICS);
-    // The view has no routes for the local node, so it gets every message and its broker filters
-    // them.
+    // The cluster state has no routes for the local node, so it gets every message and its broker
+    // filters them.
     let is_local = node == core.node();
     let mut select = |entries: &EntryRange| {
         let selected = core.read_stale(|state| {
@@ -301,24 +303,24 @@ impl CoreNode {
         shard: u8,
         commands: Vec<Command>,
     ) -> Result<Replies, ProposeError> {
-        let incarnation = self.inner.active_member().ok_or(ProposeError::Stopped)?;
-        let shard = incarnation.shards.wait_for(shard).await;
+        let active = self.inner.active_member().ok_or(ProposeError::Stopped)?;
+        let shard = active.shards.wait_for(shard).await;
         let shard = shard.ok_or(ProposeError::Stopped)?;
         shard.replica.propose(commands).await
     }
 
     /// Reads the messages of a shard for this node's clients.
     pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
-        let (incarnation, shard) = self.active_shard(read.shard).await?;
-        serve_read(&shard, &incarnation.core, incarnation.node, &read).await
+        let (active, shard) = self.active_shard(read.shard).await?;
+        serve_read(&shard, &active.core, active.node, &read).await
     }
 
     /// Fetches messages for this node's members of a shared subscription.
     pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
-        let (incarnation, shard) = self.active_shard(fetch.shard).await?;
+        let (active, shard) = self.active_shard(fetch.shard).await?;
         let origin = shard.replica.group().origin();
         let request = GroupFetchRequest { origin, fetch };
-        match fetch::serve(&incarnation.control, &shard, request, false).await? {
+        match fetch::serve(&active.control, &shard, request, false).await? {
             LogResponse::Assigned(assignment) => Ok(assignment),
             LogResponse::Refused(refusal) => Err(refusal),
             LogResponse::Proposed { .. } | LogResponse::Messages(_) => {
@@ -334,13 +336,13 @@ impl CoreNode {
         shard: u8,
         from: Offset,
     ) -> Result<MessageBatch, FeedRefusal> {
-        let (incarnation, shard) = self.active_shard(shard).await?;
+        let (active, shard) = self.active_shard(shard).await?;
         let max_revision = Revision::new(u64::MAX);
         let mut select =
             |entries: &EntryRange| entries.select(max_revision, MAX_READ_BYTES, |_| true);
         tail(
             &shard,
-            &incarnation.core,
+            &active.core,
             from,
             Instant::now() + LONG_POLL_TIMEOUT,
             &mut select,
@@ -352,13 +354,13 @@ impl CoreNode {
         let unavailable = || FeedRefusal::Unavailable {
             detail: String::from("this node is not in a cluster, or the shard does not exist"),
         };
-        let incarnation = self.inner.active_member().ok_or_else(unavailable)?;
-        let shard = incarnation
+        let active = self.inner.active_member().ok_or_else(unavailable)?;
+        let shard = active
             .shards
             .wait_for(shard)
             .await
             .ok_or_else(unavailable)?;
-        Ok((incarnation, shard))
+        Ok((active, shard))
     }
 }
 

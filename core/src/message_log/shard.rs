@@ -1,9 +1,10 @@
 //! One shard of the message log on this core: its Raft replica, and the reads and scans over its
 //! entries.
 //!
-//! Each message carries the cluster revision that its publisher's node had applied. Scans take the
-//! `revision` at which their filters were read and stop at the first message with a later one,
-//! since that may match a subscription they do not know of.
+//! Each message carries the revision of the cluster state at which it was *routed*: the one that
+//! its publisher's node had applied. Scans take the `revision` at which their filters were read and
+//! stop at the first message with a later one, since that may match a subscription they do not know
+//! of.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -35,8 +36,8 @@ use crate::raft::types::TypeConfig;
 use crate::state::clock::WallClock;
 use crate::state::core::StartError;
 
-/// Election slots below this number are rotated by the shard number, so that different shards tend
-/// to elect different leaders.
+/// A core's election slot staggers its election timeout. Slots below this number are rotated by the
+/// shard number, so that different shards tend to elect different leaders.
 const ROTATED_ELECTION_SLOTS: u32 = 3;
 
 /// Size of the entry cache, meant to serve followers and readers that lag slightly from memory.
@@ -49,6 +50,7 @@ const MAX_SCAN_RESULT_BYTES: usize = 1 << 20;
 pub(crate) struct Shard {
     pub(crate) number: u8,
     pub(crate) replica: Replica,
+    /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
     machine: Arc<RwLock<ShardMachine>>,
     /// `None` after shutdown.
@@ -90,7 +92,7 @@ pub(crate) struct EntryRange {
     from: Offset,
     /// Offsets of messages that must not be delivered, in ascending order.
     discarded: Vec<Offset>,
-    /// The revision and encoded payload of each entry.
+    /// The Raft index and encoded payload of each entry.
     entries: Vec<(u64, Bytes)>,
 }
 

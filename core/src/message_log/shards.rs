@@ -173,12 +173,12 @@ async fn collect_leader_reports(control: &ControlService) -> Vec<Vec<ShardLeader
 }
 
 /// Opens the shards, starts their background tasks, and stops the node if one fails. Runs until
-/// this core's incarnation ends.
-pub(crate) async fn run(inner: Arc<NodeInner>, incarnation: Arc<ActiveMember>) {
-    let mut applied = incarnation.core.watch_applied();
+/// `active` shuts down.
+pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
+    let mut applied = active.core.watch_applied();
     let layout = loop {
         applied.borrow_and_update();
-        let layout = incarnation
+        let layout = active
             .core
             .read_stale(|state| LogLayout::from_view(state.view()));
         if let Some(layout) = layout.value {
@@ -189,16 +189,16 @@ pub(crate) async fn run(inner: Arc<NodeInner>, incarnation: Arc<ActiveMember>) {
         }
     };
     // Spawned so that it cannot be cancelled halfway, which would leave files open.
-    let open_task = open(Arc::clone(&inner.context), Arc::clone(&incarnation), layout);
+    let open_task = open(Arc::clone(&inner.context), Arc::clone(&active), layout);
     match crate::spawn(open_task).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return inner.fail(error.to_string()),
         Err(error) => return inner.fail(format!("failed to open the message log: {error}")),
     }
-    let shards = incarnation.shards.all();
+    let shards = active.shards.all();
     for shard in &shards {
-        if layout.founder == incarnation.node {
-            let voters = BTreeSet::from([incarnation.node]);
+        if layout.founder == active.node {
+            let voters = BTreeSet::from([active.node]);
             match membership::form(shard.replica.group(), &voters).await {
                 Ok(()) | Err(FormError::AlreadyFormed) => {}
                 Err(FormError::Stopped) => return,
@@ -207,17 +207,17 @@ pub(crate) async fn run(inner: Arc<NodeInner>, incarnation: Arc<ActiveMember>) {
         }
         let group = ReconciledGroup::Shard(shard.clone());
         let reconcile_task = reconciler::run(
-            Arc::clone(&incarnation.control),
+            Arc::clone(&active.control),
             group,
-            incarnation.peer_sync.subscribe(),
+            active.peer_sync.subscribe(),
         );
-        incarnation.spawn(reconcile_task).await;
-        let trim_task = trim::run(Arc::clone(&incarnation.control), shard.clone());
-        incarnation.spawn(trim_task).await;
-        let checkpoint_task = fetch::run(Arc::clone(&incarnation.control), shard.clone());
-        incarnation.spawn(checkpoint_task).await;
-        let balance_task = leader_balance::run(Arc::clone(&incarnation.control), shard.clone());
-        incarnation.spawn(balance_task).await;
+        active.spawn(reconcile_task).await;
+        let trim_task = trim::run(Arc::clone(&active.control), shard.clone());
+        active.spawn(trim_task).await;
+        let checkpoint_task = fetch::run(Arc::clone(&active.control), shard.clone());
+        active.spawn(checkpoint_task).await;
+        let balance_task = leader_balance::run(Arc::clone(&active.control), shard.clone());
+        active.spawn(balance_task).await;
     }
     if !shards.is_empty() {
         let failures = shards.iter().map(|shard| Box::pin(shard.replica.failed()));
@@ -228,23 +228,23 @@ pub(crate) async fn run(inner: Arc<NodeInner>, incarnation: Arc<ActiveMember>) {
 
 async fn open(
     context: Arc<NodeContext>,
-    incarnation: Arc<ActiveMember>,
+    active: Arc<ActiveMember>,
     layout: LogLayout,
 ) -> Result<(), NodeError> {
-    let _guard = incarnation.shards.open_lock.lock().await;
-    if *incarnation.shards.is_closed.borrow() {
+    let _guard = active.shards.open_lock.lock().await;
+    if *active.shards.is_closed.borrow() {
         return Ok(());
     }
-    let engines = context.open_shards(incarnation.node, layout.shards).await?;
+    let engines = context.open_shards(active.node, layout.shards).await?;
     let mut shards = Vec::new();
     for (number, engine) in (0..layout.shards).zip(engines) {
         let started = Shard::start(
             number,
-            incarnation.core.config().clone(),
+            active.core.config().clone(),
             engine,
             context.platform.io_mode(),
-            incarnation.transport.link(Service::Shard),
-            Arc::clone(&incarnation.time) as _,
+            active.transport.link(Service::Shard),
+            Arc::clone(&active.time) as _,
         );
         match started.await {
             Ok(shard) => shards.push(shard),
@@ -256,6 +256,6 @@ async fn open(
             }
         }
     }
-    incarnation.shards.open.send_replace(shards);
+    active.shards.open.send_replace(shards);
     Ok(())
 }

@@ -35,7 +35,9 @@ struct Block {
     /// The highest cluster revision at which a message in the block was routed. Filters read at an
     /// earlier revision may be incomplete, so they cannot rule the block out.
     max_view_revision: Revision,
+    /// The number of messages in the block.
     messages: u32,
+    /// The approximate number of distinct terms in `bits`.
     terms: u32,
 }
 
@@ -183,7 +185,10 @@ mod tests {
                 }
             }
             assert_eq!(found, rare, "{filter}");
-            assert!(blocks < index.blocks.len() / 10, "{filter}: {blocks} parts");
+            assert!(
+                blocks < index.blocks.len() / 10,
+                "{filter}: {blocks} blocks"
+            );
         }
         index.trim_before(Offset::new(900_000));
         assert!(

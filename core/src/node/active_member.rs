@@ -1,7 +1,8 @@
 //! The running parts of a core while it is a cluster member: its Raft groups, transport, RPC
 //! services and background tasks.
 //!
-//! An `ActiveMember` lasts for one incarnation: until shutdown, lease expiry or removal.
+//! An `ActiveMember` lasts for one *incarnation*: until the node shuts down, is removed, or loses
+//! its lease (the leader's permission to serve clients).
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
@@ -45,6 +46,7 @@ pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct ActiveMember {
     pub(crate) node: NodeId,
+    /// Handle to the replicated cluster state.
     pub(crate) core: Core,
     pub(crate) transport: Transport,
     pub(crate) control: Arc<ControlService>,
@@ -305,7 +307,7 @@ fn start_transport(
     Ok(transport)
 }
 
-/// Connects to the core `to`, with retries, so that it learns this node's address. Its own
+/// Connects to the core `to`, with retries, so that it learns this node's address. That core's own
 /// connection attempts may go to an outdated address and then back off.
 async fn introduce(control: Arc<ControlService>, directory: Arc<PeerDirectory>, to: NodeId) {
     let mut backoff = Backoff::default();
@@ -318,6 +320,7 @@ async fn introduce(control: Arc<ControlService>, directory: Arc<PeerDirectory>, 
 struct Services {
     admission: Arc<AdmissionService>,
     control: Arc<ControlService>,
+    /// Streams state changes to replicants, the broker nodes outside Raft.
     feed: Arc<FeedServer>,
     forward_handler: Arc<dyn ForwardHandler>,
 }

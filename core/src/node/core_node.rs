@@ -1,5 +1,5 @@
-//! `CoreNode`, the top-level handle of a core. It forms, joins and leaves clusters, and resumes
-//! from its persisted identity after a restart.
+//! `CoreNode`, the top-level handle of a core (a node that takes part in Raft). It forms, joins and
+//! leaves clusters, and resumes from its persisted identity after a restart.
 //!
 //! ```text
 //! Fresh ── form ──> InCluster (Forming -> Member) ── join ──> InCluster (Joining -> Member)
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! In a cluster, the node runs one `ActiveMember` per *incarnation*. A new incarnation begins at
-//! each restart and after the node's lease has expired.
+//! each restart and after the node's lease to serve clients has expired.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -92,7 +92,7 @@ pub(crate) struct NodeContext {
     pub(crate) observer: Arc<dyn ApplyObserver>,
     pub(crate) refusals: Arc<RefusalLog>,
     /// Set while a join is pending. The node is about to abandon its own cluster, so it admits no
-    /// one.
+    /// other nodes.
     pub(crate) is_joining: AtomicBool,
     /// The store created for a new node ID during a join, held open until that ID is in use.
     pub(crate) prepared_store: Mutex<Option<(NodeId, Arc<dyn Engine>)>>,

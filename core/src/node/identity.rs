@@ -22,7 +22,8 @@ const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 1);
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeIdentity {
     pub name: NodeName,
-    /// The current or most recent incarnation. Increases on every restart and after a lease expiry.
+    /// Numbers the runs of this node. Increases on every restart, and when the node rejoins after
+    /// its lease expired.
     pub incarnation: Incarnation,
     pub state: MembershipState,
     /// A join that has started and has neither succeeded nor been refused.
@@ -115,10 +116,11 @@ pub struct PendingJoin {
     /// The cores as reported by the target cluster. Persisted before admission is requested, so an
     /// empty list proves that the node has not been admitted.
     pub cores: Vec<PeerHint>,
-    /// The join token in text form; `None` means that the cookie is used.
+    /// The join token in text form; `None` means that the cookie (the shared secret) is used.
     pub token: Option<SecretKey>,
     /// The ID that the node will have in the target cluster.
     pub node: NodeId,
+    /// The private key that the node will use in the target cluster.
     pub key: SecretKey,
     /// Whether the operator allowed this node's existing data to be discarded.
     pub may_wipe: bool,

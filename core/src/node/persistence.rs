@@ -1,4 +1,5 @@
-//! Persists a core's identity, and creates, opens and deletes its stores.
+//! Persists a core node's identity (its cluster membership and credentials), and creates, opens and
+//! deletes its Raft stores.
 //!
 //! An identity write runs to completion even if its caller is cancelled. Otherwise two writes could
 //! overlap and leave the older identity on disk.
@@ -65,12 +66,13 @@ impl NodeContext {
         }
     }
 
+    /// Opens the stores of the message log, one per shard.
     pub(crate) async fn open_shards(
         &self,
         node: NodeId,
-        shards: u8,
+        shard_count: u8,
     ) -> Result<Vec<Arc<dyn Engine>>, NodeError> {
-        self.run_blocking(move |platform| Ok(platform.open_shards(node, shards)?))
+        self.run_blocking(move |platform| Ok(platform.open_shards(node, shard_count)?))
             .await
     }
 
@@ -126,6 +128,7 @@ impl NodeInner {
         })
     }
 
+    /// Records that this node was removed from its cluster.
     pub(crate) async fn persist_removal(self: &Arc<Self>) -> Result<(), DiskError> {
         self.update_identity(|identity| {
             if let MembershipState::InCluster(membership) = &identity.state {

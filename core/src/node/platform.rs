@@ -1,5 +1,5 @@
-//! The `Platform` trait: a core's access to disk, sockets and randomness. Tests and the simulator
-//! substitute their own implementations, and inject crashes at `FaultPoint`s.
+//! The `Platform` trait: how a core node (Raft member) accesses disk, sockets and randomness. Tests
+//! and the simulator substitute their own implementations, and inject crashes at `FaultPoint`s.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::raft::io_mode::IoMode;
 
 /// The machine on which a core runs. Stores are keyed by node ID, which changes with each join.
 pub trait Platform: Send + Sync + 'static {
-    /// Returns `None` on the first start.
+    /// Loads the node's cluster membership and credentials. Returns `None` on the first start.
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError>;
 
     /// Writes the identity durably and atomically: a crash leaves either the old or the new one.
@@ -63,7 +63,8 @@ pub struct DiskError {
     pub cause: String,
 }
 
-/// Points between the steps of a membership change. The cluster must survive a crash at each one.
+/// Points between the steps of a membership change, CA rotation or cluster bootstrap. The cluster
+/// must survive a crash at each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FaultPoint {
     /// The joining node has persisted its intent to join.
@@ -94,9 +95,10 @@ pub enum FaultPoint {
     CredentialsPersisted,
     /// All members have new certificates, and the old CA is about to be removed.
     AuthorityUnneeded,
-    /// A core has become a founder by promising to form a cluster itself.
+    /// A new core has proposed to form a cluster, which makes it the *founder*.
     FormingProposed,
-    /// Another core has persisted its promise to the founder but has not responded yet.
+    /// Another core has persisted its promise to join that founder's cluster, but has not responded
+    /// yet.
     FormingPromised,
     /// The founder has collected enough promises.
     FormingAgreed,

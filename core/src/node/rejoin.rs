@@ -1,7 +1,9 @@
-//! Handles the cluster ending a running core's incarnation.
+//! Handles the cluster ending a running core node's incarnation: one run of the node, numbered by a
+//! counter that increases with every restart or rejoin.
 //!
-//! If its lease expired, the node rejoins with the next incarnation. If the cluster already knows a
-//! later incarnation, the node's data is a stale copy and the node stops permanently.
+//! If its lease with the leader expired, the node rejoins with the next incarnation. If the cluster
+//! already knows a later incarnation, the node's data is a stale copy and the node stops
+//! permanently.
 
 use std::sync::Arc;
 

@@ -72,7 +72,7 @@ impl Group {
         self.config.node
     }
 
-    /// Identifies this run of this node as the sender of a request.
+    /// Identifies this node and its incarnation (restart counter) as the sender of a request.
     pub(crate) fn origin(&self) -> Origin {
         Origin {
             node: self.config.node,

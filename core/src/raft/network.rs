@@ -38,6 +38,7 @@ pub(crate) struct PeerNetworkFactory {
     pub(crate) max_append_bytes: usize,
     pub(crate) backoff: Duration,
     pub(crate) higher_votes: HigherVotes,
+    /// Blocks appends while this leader has no quorum, so that the followers can elect another.
     pub(crate) quorum_gate: QuorumGate,
 }
 

@@ -69,8 +69,8 @@ async fn peer_network(link: Arc<FixedResponseLink>) -> PeerNetwork {
     factory.new_client(PEER.get(), &EmptyNode::new()).await
 }
 
-/// Given the vote itself, openraft would stop replicating to the peer before its main task had
-/// learnt why.
+/// If openraft saw the higher vote, its replication task would exit before its main task had learnt
+/// why, which can crash it.
 #[tokio::test]
 async fn higher_vote_is_reported_as_unreachable() {
     let append = AppendEntriesRequest::<TypeConfig> {

@@ -58,13 +58,17 @@ struct Inner {
     server: PeerServer,
     /// Read-index requests that wait for this node to confirm its leadership.
     leader_reads: ReadRounds,
+    /// Starts an election after this node has rejected a candidate with a stale log.
     campaign_trigger: Arc<CampaignTrigger>,
+    /// Commands from this node's callers that have yet to be sent to the leader.
     proposal_queue: Arc<ProposalQueue>,
+    /// Requests from all nodes that this node, as leader, has yet to write to the log.
     leader_queue: Arc<LeaderQueue>,
     proposer_counters: Arc<ProposerCounters>,
     entry_counters: Arc<EntryCounters>,
     entry_time: Arc<EntryTime>,
     meter: StoreMeter,
+    /// The number of applied entries.
     applied: watch::Receiver<u64>,
     /// Asks the leader transfer task to replace the given leader.
     leader_transfer_tx: mpsc::Sender<NodeId>,
@@ -212,11 +216,11 @@ fn start_tasks(
 ) -> Inner {
     let limits = group.config.limits.clone();
     let proposal_queue = Arc::new(ProposalQueue::new(limits.clone()));
-    let leadership = group.raft.server_metrics();
+    let server_metrics = group.raft.server_metrics();
     let leader_queue = Arc::new(LeaderQueue::new(
         limits.clone(),
         group.node().get(),
-        leadership,
+        server_metrics,
     ));
     let (proposer_counters, entry_counters) =
         <(Arc<ProposerCounters>, Arc<EntryCounters>)>::default();

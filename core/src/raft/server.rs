@@ -23,9 +23,11 @@ use crate::raft::wire::raft::{WireLogId, WireVote};
 
 pub(crate) struct PeerServer {
     group: Arc<Group>,
+    /// Proposals that this node, as leader, has yet to write to the log.
     leader_queue: Arc<LeaderQueue>,
     /// Read-index requests that wait for this node to confirm its leadership.
     leader_reads: ReadRounds,
+    /// Starts an election after this node has rejected a candidate with a stale log.
     campaign_trigger: Arc<CampaignTrigger>,
     /// Asks the leader transfer task to replace the given leader.
     leader_transfer_tx: mpsc::Sender<NodeId>,

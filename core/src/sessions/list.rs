@@ -1,5 +1,8 @@
-//! Lists persistent sessions for the admin API, counting each session's backlog in the message log
-//! as far as time allows.
+//! Lists persistent sessions for the admin API, counting each session's backlog as far as time
+//! allows.
+//!
+//! Messages for persistent sessions are stored in a sharded log, and a session has one cursor per
+//! shard. Its *backlog* is the messages after those cursors that match its subscriptions.
 
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ use crate::message_log::{FilterSet, Shard};
 const MAX_FILTERS: usize = 1_000;
 /// Time allowed for counting the backlogs of all listed sessions together.
 const COUNT_TIME_LIMIT: Duration = Duration::from_millis(300);
-/// Per session and shard.
+/// Limit on the messages counted per session and shard.
 const MAX_COUNTED_MESSAGES: usize = 10_000;
 /// When ordering by backlog, this many sessions with the highest lag are examined. Lag counts all
 /// messages after a session's cursors, whether they match or not.
@@ -41,7 +44,7 @@ pub(crate) async fn list(
 ) -> Result<SessionReports, ControlRefusal> {
     let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
     let shards = control.shards.all();
-    let retained: Vec<_> = shards.iter().map(Shard::retained).collect();
+    let retained_offsets: Vec<_> = shards.iter().map(Shard::retained).collect();
     let _ = control.core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
     let snapshot = control.core.read_stale(|state| state.sessions_snapshot());
     let (sessions, revision) = (snapshot.value, snapshot.revision);
@@ -54,7 +57,7 @@ pub(crate) async fn list(
                 sessions.clients_from(ClientId::new(from).ok(), limit)
             }
             SessionOrder::ByBacklog => {
-                sessions.most_lagging(&retained, limit.max(BACKLOG_CANDIDATES))
+                sessions.most_lagging(&retained_offsets, limit.max(BACKLOG_CANDIDATES))
             }
         };
         let max_filters = if limit == 1 && !is_by_backlog {
@@ -63,7 +66,8 @@ pub(crate) async fn list(
             0
         };
         let reports = clients.iter();
-        let reports = reports.filter_map(|client| sessions.report(client, &retained, max_filters));
+        let reports =
+            reports.filter_map(|client| sessions.report(client, &retained_offsets, max_filters));
         let reports = SessionReports {
             sessions: reports.collect(),
             total: sessions.count() as u64,
@@ -88,6 +92,7 @@ pub(crate) async fn list(
         listing.sessions.sort_by_key(has_empty_backlog);
         listing.sessions.truncate(limit);
     }
+    // A session without an expiry time is connected: look up its node.
     control.core.read_stale(|state| {
         for session in listing
             .sessions
@@ -113,18 +118,24 @@ async fn count_backlog(
         bytes: 0,
         complete: true,
     };
-    let Some(need) = sessions.retention_need(client, shards.len()) else {
+    let Some(retention_need) = sessions.retention_need(client, shards.len()) else {
+        // The session has no subscriptions served from the log. For a client that means an empty
+        // backlog; for a shared subscription group the backlog is unknown.
         return client.to_group().is_none().then_some(total);
     };
-    let mut filters = FilterSet::from_revisions(&need.filters);
-    for (shard, cursor) in shards.iter().zip(need.next) {
-        let (retained, limits) = (shard.retained(), (MAX_COUNTED_MESSAGES, deadline));
-        let counted =
-            shard.scan_backlog(cursor.max(retained.start), revision, &mut filters, limits);
+    let mut filters = FilterSet::from_revisions(&retention_need.filters);
+    for (shard, cursor) in shards.iter().zip(retention_need.next) {
+        let (retained_offsets, limits) = (shard.retained(), (MAX_COUNTED_MESSAGES, deadline));
+        let counted = shard.scan_backlog(
+            cursor.max(retained_offsets.start),
+            revision,
+            &mut filters,
+            limits,
+        );
         let (backlog, scanned_to) = counted.await.ok()?;
         total.messages += backlog.len() as u64;
         total.bytes += backlog.iter().map(|message| message.bytes).sum::<u64>();
-        total.complete &= scanned_to >= retained.end;
+        total.complete &= scanned_to >= retained_offsets.end;
     }
     Some(total)
 }

@@ -1,5 +1,6 @@
-//! The leader's task that expires persistent sessions and assigns due will messages, such as those
-//! of a failed node's clients, to live nodes for publishing.
+//! The leader's task that expires persistent sessions and has due will messages published, such as
+//! those of a failed node's clients. It commits *offers*, each of which assigns due wills to one
+//! live node for publishing.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -76,7 +76,7 @@ impl WallClock for ClusterTime {
     fn ready(&self) -> BoxFuture<'static, ()> {
         let mut agreed = self.agreed.subscribe();
         async move {
-            // Fails only if the clock was dropped, when this node's incarnation ends.
+            // Fails only if the clock was dropped, when this node stops or rejoins the cluster.
             let _ = agreed.wait_for(Option::is_some).await;
         }
         .boxed()

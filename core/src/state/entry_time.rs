@@ -1,5 +1,5 @@
-//! Timestamps for Raft entries: the leader's wall clock, adjusted so that the state's time never
-//! goes backwards.
+//! Timestamps for Raft entries: the leader's wall clock, adjusted so that the replicated state's
+//! time (the latest timestamp of any applied entry) never goes backwards.
 //!
 //! After a fast clock is corrected, or its node loses leadership, the wall clock is behind the
 //! state's time. Freezing the time until the clock caught up would stop everything from expiring,

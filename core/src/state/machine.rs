@@ -1,5 +1,5 @@
-//! The Raft state machine of the metadata group: applies committed entries to the cluster state,
-//! and captures and restores its snapshots.
+//! The Raft state machine for the cluster state (members, routes, sessions and so on): applies
+//! committed entries, and captures and restores snapshots.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -35,6 +35,7 @@ struct ClusterSnapshotEncoder(StateSnapshot);
 
 impl ClusterMachine {
     pub(crate) fn new(config: &CoreConfig, observer: Arc<dyn ApplyObserver>) -> Self {
+        // A mutant is a deliberate bug that tests can enable in debug builds.
         let mut state = ClusterState::new(config.hash_seed).with_mutant(config.mutant);
         state.set_local_node(config.node);
         if !config.serves_clients {
@@ -110,10 +111,14 @@ impl Machine for ClusterMachine {
         }
     }
 
-    fn restore(&self, last: Option<u64>, chunks: &[Bytes]) -> Result<ClusterState, MachineError> {
+    fn restore(
+        &self,
+        last_index: Option<u64>,
+        chunks: &[Bytes],
+    ) -> Result<ClusterState, MachineError> {
         let restored = ClusterState::restore(self.state.hash_seed(), chunks);
         let restored = restored.map_err(MachineError::new)?;
-        let (actual, announced) = (restored.revision(), Revision::new(last.unwrap_or(0)));
+        let (actual, announced) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
         if actual != announced {
             return Err(MachineError::new(format!(
                 "the snapshot contains revision {actual}, but its metadata says {announced}"
@@ -123,8 +128,8 @@ impl Machine for ClusterMachine {
     }
 
     fn replace(&mut self, mut restored: ClusterState) -> ClusterState {
-        if let Some(own_node) = self.state.view().local_node() {
-            restored.set_local_node(own_node);
+        if let Some(local_node) = self.state.view().local_node() {
+            restored.set_local_node(local_node);
         }
         if self.state.view().excludes_log_routes() {
             restored.exclude_log_routes();

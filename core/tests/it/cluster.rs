@@ -78,10 +78,13 @@ async fn sled_cluster_survives_leader_loss_and_restart() {
     // Each node's write is seen by a linearizable read on every node.
     for core in &cores {
         let value = core.node().to_string();
-        let committed = core.propose(set_setting("who", &value)).await.unwrap();
+        let committed = core.propose(set_setting("writer", &value)).await.unwrap();
         assert_eq!(committed.reply, Reply::Done);
         for reader in &cores {
-            assert_eq!(read_setting(reader, "who").await.as_deref(), Some(&*value));
+            assert_eq!(
+                read_setting(reader, "writer").await.as_deref(),
+                Some(&*value)
+            );
         }
     }
 
@@ -104,7 +107,7 @@ async fn sled_cluster_survives_leader_loss_and_restart() {
         stop(core, &network).await;
     }
 
-    // Restart all nodes from disk, with new incarnation numbers.
+    // Restart all nodes from disk. Their incarnation (restart counter) is now 2.
     for id in 1..=3 {
         cores.push(start(config(id, 2), open_sled(dir.path(), id), &network).await);
     }

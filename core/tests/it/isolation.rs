@@ -33,7 +33,7 @@ async fn isolated_leader_serves_only_stale_reads() {
         .collect();
     network.set_isolated(isolated.node(), true);
 
-    let in_flight = isolated.propose_with_timeout(set_setting("k", "lost?"), SHORT_TIMEOUT);
+    let in_flight = isolated.propose_with_timeout(set_setting("k", "timed out"), SHORT_TIMEOUT);
     assert_eq!(in_flight.await, Err(ProposeError::Timeout));
     // The first proposal is still in flight, so this one never leaves the queue.
     let queued = isolated.propose_with_timeout(set_setting("k", "queued"), SHORT_TIMEOUT);
@@ -72,7 +72,7 @@ async fn isolated_leader_serves_only_stale_reads() {
     .unwrap();
     let value = read_setting(&isolated, "k").await;
     assert!(
-        matches!(value.as_deref(), Some("after" | "lost?")),
+        matches!(value.as_deref(), Some("after" | "timed out")),
         "{value:?}"
     );
     let expected = state_hashes(&others[0]).await;

@@ -141,13 +141,13 @@ async fn learner_catches_up_by_snapshot_and_replaces_a_voter() {
     cores.retain(|core| core.node() != leader_core.node());
     stop(leader_core, &network).await;
     cores[0]
-        .propose(set_setting("with", "the new one"))
+        .propose(set_setting("quorum", "includes new voter"))
         .await
         .unwrap();
     for core in &cores {
         assert_eq!(
-            read_setting(core, "with").await.as_deref(),
-            Some("the new one")
+            read_setting(core, "quorum").await.as_deref(),
+            Some("includes new voter")
         );
     }
     for core in cores {

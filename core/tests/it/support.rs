@@ -31,9 +31,11 @@ pub(crate) fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId::new).collect()
 }
 
+/// The configuration of node `id`, counted from 1. `incarnation` is 1 at its first start and
+/// increases with each restart.
 pub(crate) fn config(id: u64, incarnation: u64) -> CoreConfig {
-    let slot = u32::try_from(id - 1).unwrap();
-    let mut config = CoreConfig::new(node(id), Incarnation::new(incarnation), slot);
+    let election_slot = u32::try_from(id - 1).unwrap();
+    let mut config = CoreConfig::new(node(id), Incarnation::new(incarnation), election_slot);
     config.hash_seed = id;
     // Election timeouts scale with this: a scheduling stall must not depose the leader.
     config.heartbeat_interval = Duration::from_millis(250);

@@ -1,5 +1,6 @@
-//! The `etcd` discovery strategy: each core registers its address under an etcd lease, which it
-//! renews while it runs. The `api` submodule is the etcd client.
+//! The `etcd` discovery strategy: each core (Raft member) registers its address under an etcd
+//! lease, which it renews while it runs. The `formed` key prevents a second cluster from being
+//! formed. The `api` submodule is the etcd client.
 //!
 //! ```text
 //! PREFIX/CLUSTER/cores/NAME@HOST = HOST:PORT     expires with the lease
@@ -37,7 +38,7 @@ pub struct EtcdConfig {
 }
 
 pub struct Etcd {
-    api: EtcdClient,
+    client: EtcdClient,
     local_core: Option<LocalCore>,
     lease: Mutex<Option<LeaseId>>,
     /// Why the last attempt to register the local core failed.
@@ -48,7 +49,7 @@ impl Etcd {
     /// `local_core` is the core to register, or `None` on a node that only looks up cores.
     pub fn new(config: EtcdConfig, local_core: Option<LocalCore>) -> Self {
         Self {
-            api: EtcdClient::new(config),
+            client: EtcdClient::new(config),
             local_core,
             lease: Mutex::default(),
             registration_error: StdMutex::default(),
@@ -60,12 +61,12 @@ impl Etcd {
             prefix,
             cluster_name,
             ..
-        } = &self.api.config;
+        } = &self.client.config;
         format!("{prefix}/{cluster_name}/{suffix}")
     }
 
     async fn keep_registered(&self, local_core: &LocalCore) {
-        let ttl = self.api.config.node_ttl;
+        let ttl = self.client.config.node_ttl;
         let mut retry_delay = INITIAL_RETRY_DELAY;
         loop {
             let result = self.renew(local_core).await;
@@ -91,7 +92,7 @@ impl Etcd {
     async fn renew(&self, local_core: &LocalCore) -> Result<(), EtcdError> {
         let mut lease = self.lease.lock().await;
         if let Some(current_lease) = lease.as_ref() {
-            match self.api.keep_alive(current_lease).await {
+            match self.client.keep_alive(current_lease).await {
                 Ok(true) => {}
                 Ok(false) | Err(EtcdError::Rejected(_)) => {
                     tracing::info!("etcd lease expired; requesting a new one");
@@ -103,13 +104,15 @@ impl Etcd {
         let current_lease = match lease.as_ref() {
             Some(current_lease) => current_lease,
             None => {
-                let seconds = self.api.config.node_ttl.as_secs().max(1);
-                lease.insert(self.api.grant(seconds).await?)
+                let seconds = self.client.config.node_ttl.as_secs().max(1);
+                lease.insert(self.client.grant(seconds).await?)
             }
         };
         // Write the key on every renewal in case it was deleted.
         let key = self.key(&format!("cores/{}", local_core.name));
-        self.api.put(&key, &local_core.address, current_lease).await
+        self.client
+            .put(&key, &local_core.address, current_lease)
+            .await
     }
 
     fn lock_registration_error(&self) -> MutexGuard<'_, Option<DiscoveryError>> {
@@ -119,7 +122,7 @@ impl Etcd {
     }
 
     async fn list_cores(&self) -> Result<LookupResult, DiscoveryError> {
-        let result = self.api.list(&self.key("cores/")).await;
+        let result = self.client.list(&self.key("cores/")).await;
         let pairs = result.map_err(|error| self.to_discovery_error(&error))?;
         Ok(LookupResult {
             addresses: pairs.into_iter().map(|pair| pair.value).collect(),
@@ -135,7 +138,7 @@ impl Etcd {
 
     async fn create_formed_key(&self, cluster: &str) -> Result<(), DiscoveryError> {
         let key = self.key("formed");
-        let stored_cluster = self.api.put_if_absent(&key, cluster).await;
+        let stored_cluster = self.client.put_if_absent(&key, cluster).await;
         let stored_cluster = stored_cluster.map_err(|error| self.to_discovery_error(&error))?;
         if stored_cluster == cluster {
             return Ok(());
@@ -150,7 +153,7 @@ impl Etcd {
 
     fn to_discovery_error(&self, error: &EtcdError) -> DiscoveryError {
         let base_error = DiscoveryError::new(error.to_string());
-        let prefix = &self.api.config.prefix;
+        let prefix = &self.client.config.prefix;
         match error {
             EtcdError::Unreachable(_) => base_error
                 .with_hint("check cluster.etcd.server, and that the etcd cluster has a quorum"),
@@ -190,7 +193,7 @@ impl Strategy for Etcd {
         async {
             let lease = self.lease.lock().await.take();
             if let Some(lease) = lease
-                && let Err(error) = self.api.revoke(&lease).await
+                && let Err(error) = self.client.revoke(&lease).await
             {
                 tracing::debug!(%error, "failed to revoke etcd lease; leaving it to expire");
             }
@@ -198,7 +201,7 @@ impl Strategy for Etcd {
         .boxed()
     }
 
-    fn has_durable_claims(&self) -> bool {
+    fn stores_claims(&self) -> bool {
         true
     }
 

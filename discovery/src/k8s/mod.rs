@@ -1,4 +1,5 @@
-//! The `k8s` discovery strategy: asks the Kubernetes API server for the pods behind a Service.
+//! The `k8s` discovery strategy: finds the cluster's cores (its Raft members) by asking the
+//! Kubernetes API server for the pods behind a Service.
 //!
 //! A Lease object named `SERVICE-formed` records which cluster was formed, so that a second one
 //! cannot be. The `objects` submodule declares the API types.
@@ -91,7 +92,7 @@ impl K8s {
             let port = transport_port(slice.ports.as_deref()).unwrap_or(self.config.default_port);
             let endpoints = slice.endpoints.iter().flatten();
             for endpoint in
-                endpoints.filter(|candidate| candidate.conditions.terminating != Some(true))
+                endpoints.filter(|endpoint| endpoint.conditions.terminating != Some(true))
             {
                 let hosts = self.hosts(endpoint);
                 if hosts.is_empty() {
@@ -181,7 +182,7 @@ impl K8s {
         match self.config.address_type {
             AddressType::Ip => addresses.map(|address| bracket_ipv6(address)).collect(),
             AddressType::Dns => {
-                let dashed = addresses.map(|candidate| candidate.replace(['.', ':'], "-"));
+                let dashed = addresses.map(|address| address.replace(['.', ':'], "-"));
                 dashed
                     .map(|address| format!("{address}.{namespace}.{suffix}"))
                     .collect()
@@ -337,9 +338,9 @@ impl K8s {
 /// Picks the UDP port named `transport`, or else the only UDP port. There may be several, because
 /// MQTT over QUIC also uses UDP.
 fn transport_port(ports: Option<&[Port]>) -> Option<u16> {
-    let is_udp = |candidate: &&Port| candidate.protocol.as_deref() == Some("UDP");
+    let is_udp = |port: &&Port| port.protocol.as_deref() == Some("UDP");
     let udp: Vec<&Port> = ports?.iter().filter(is_udp).collect();
-    let is_named = |candidate: &&&Port| candidate.name.as_deref() == Some(TRANSPORT_PORT_NAME);
+    let is_named = |port: &&&Port| port.name.as_deref() == Some(TRANSPORT_PORT_NAME);
     match (udp.iter().find(is_named), udp.as_slice()) {
         (Some(port), _) | (None, [port]) => port.port,
         _ => None,
@@ -382,7 +383,7 @@ impl Strategy for K8s {
         self.list_cores().boxed()
     }
 
-    fn has_durable_claims(&self) -> bool {
+    fn stores_claims(&self) -> bool {
         true
     }
 

@@ -89,6 +89,7 @@ mod tests {
             let bytes = message.encode(&key(1)).unwrap();
             assert_eq!(Message::decode(&bytes, &key(1)), Some(message));
             assert_eq!(Message::decode(&bytes, &key(2)), None);
+            // Corrupt the header, kind, nonce, address length and HMAC in turn.
             for offset in [0, 4, 5, 22, 399] {
                 let mut corrupted = bytes;
                 corrupted[offset] ^= 1;

@@ -1,5 +1,6 @@
 //! The `mcast` discovery strategy: a node sends a query to an IPv4 multicast group, and each core
-//! replies by unicast with its address. The `message` submodule defines the authenticated format.
+//! (Raft member) replies by unicast with its address. The `message` submodule defines the
+//! authenticated format.
 
 mod message;
 
@@ -108,6 +109,7 @@ impl Mcast {
     }
 
     async fn collect_responses(&self, socket: &UdpSocket, query_nonce: Nonce, deadline: Instant) {
+        // One extra byte, so that an oversized datagram is rejected rather than truncated to fit.
         let mut bytes = [0; MESSAGE_BYTES + 1];
         while let Ok(received) = timeout_at(deadline, socket.recv_from(&mut bytes)).await {
             let Ok((length, _)) = received else {

@@ -1,4 +1,5 @@
-//! Tests for the `k8s` discovery strategy against a fake Kubernetes API server.
+//! Tests for the `k8s` discovery strategy, which finds the addresses of cores (the cluster's Raft
+//! members), against a fake Kubernetes API server.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -198,7 +199,8 @@ async fn lease_allows_only_one_cluster_to_form() {
     let server = ApiServer::start();
     let k8s = strategy(&server);
     k8s.claim_cluster("first".to_owned()).await.unwrap();
-    // Claims are idempotent, because the first response may have been lost.
+    // Repeating the call with the same cluster ID succeeds, because the first response may have
+    // been lost.
     k8s.claim_cluster("first".to_owned()).await.unwrap();
     let error = k8s.claim_cluster("second".to_owned()).await.unwrap_err();
     assert_eq!(

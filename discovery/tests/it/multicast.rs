@@ -1,5 +1,6 @@
-//! Tests for the `mcast` discovery strategy on the loopback interface. The `node` crate's
-//! integration tests cover networks with several hosts.
+//! Tests for the `mcast` discovery strategy, which finds cores (the cluster's Raft members) by UDP
+//! multicast, on the loopback interface. The `node` crate's integration tests cover networks with
+//! several hosts.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
@@ -29,7 +30,8 @@ async fn lookup(core: &Mcast, searcher: &Mcast) -> LookupResult {
     }
 }
 
-/// A lookup waits for a fixed time, so a busy machine may need several.
+/// Retries until the core is found: a lookup waits only for a fixed time, so a busy machine may
+/// need several.
 async fn wait_until_found(config: McastConfig) {
     let retry_loop = async { while !finds(config.clone(), config.clone()).await {} };
     tokio::time::timeout(Duration::from_secs(30), retry_loop)

@@ -1,5 +1,6 @@
-//! Tests for the `dns` and `etcd` discovery strategies against real BIND and etcd servers. They are
-//! ignored by default; `.ci/full` installs the servers and runs them.
+//! Tests for the `dns` and `etcd` discovery strategies, which find the addresses of cores (the
+//! cluster's Raft members), against real BIND and etcd servers. They are ignored by default;
+//! `.ci/full` installs the servers and runs them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use crate::servers::authority;
 use crate::servers::etcd_cluster::{EtcdCluster, TlsFiles};
 use crate::servers::name_server::NameServer;
 
+/// TTL of the etcd lease under which a core registers.
 const TTL: Duration = Duration::from_secs(5);
 
 fn dns(server: &NameServer, name: &str, record_type: RecordType) -> Dns {
@@ -295,6 +297,7 @@ async fn etcd_with_tls_and_password_authentication() {
         warning.starts_with("cannot register this core: etcd denied access"),
         "{warning}"
     );
+    // No credentials, a wrong password, and a prefix that the user may not access.
     for invalid in [
         config_with(None, "iot/quorate"),
         config_with(Some(("quorate", "wisper")), "iot/quorate"),

@@ -35,8 +35,8 @@ pub(super) struct ConnectOptions {
     pub(super) will: Option<Message>,
     /// Client-side state of a persistent session; `None` for a clean session.
     pub(super) session: Option<Arc<Mutex<SessionState>>>,
-    /// How long to wait for CONNACK. A node that has lost its lease or its quorum accepts no
-    /// clients, so the client gives up and tries another.
+    /// How long to wait for CONNACK. A node that is cut off from the cluster accepts no clients, so
+    /// the client gives up and tries another.
     pub(super) connect_timeout: Duration,
 }
 

@@ -1,5 +1,9 @@
 //! Scripted MQTT clients that generate the load and record every operation in the history.
 //!
+//! After a session takeover, a client keeps its old, *superseded* connection open and publishes
+//! *probes* on it, to detect a node that still serves it. Replicants are the nodes that serve MQTT
+//! clients.
+//!
 //! - `connection`: one MQTT connection, backed by one of two drivers.
 //! - `rumqttc_driver`: the driver for clean sessions, built on rumqttc's event loop.
 //! - `raw`: the hand-written driver for persistent sessions.

@@ -36,14 +36,24 @@ const REQUEST_QUEUE_CAPACITY: usize = 500;
 
 /// A request from the client to its driver task.
 pub(super) enum Request {
-    Publish { operation: u64, message: Message },
-    Subscribe { filter: String, qos: u8 },
-    Unsubscribe { filter: String },
+    /// `operation` is the ID of the publish in the history.
+    Publish {
+        operation: u64,
+        message: Message,
+    },
+    Subscribe {
+        filter: String,
+        qos: u8,
+    },
+    Unsubscribe {
+        filter: String,
+    },
     Disconnect,
 }
 
 /// Reports a connection's state changes to the history and to the client.
 pub(super) struct StateReporter {
+    /// The ID of the connect operation in the history.
     pub(super) connect_operation: u64,
     pub(super) tracker: Arc<Mutex<RequestTracker>>,
     pub(super) state: watch::Sender<ConnectionState>,
@@ -388,6 +398,7 @@ impl Driver {
         Ok(())
     }
 
+    /// Records the outcome of a publish: `ok` if the node accepted it, otherwise indeterminate.
     fn record_ack(
         &self,
         pending: Option<InFlightPublish>,

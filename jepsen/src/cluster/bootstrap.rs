@@ -1,5 +1,5 @@
-//! Forms the test cluster: starts the cores, joins them to the first one, then starts the
-//! replicants and waits for all nodes to converge.
+//! Forms the test cluster: starts the cores (Raft members), joins them to the first one, then
+//! starts the replicants (which serve MQTT clients) and waits for all nodes to converge.
 
 use std::time::Duration;
 

@@ -12,7 +12,9 @@ const RELAY_BASE_PORT: u16 = 15_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
+    /// A Raft member, which stores the cluster state.
     Core,
+    /// A node that serves MQTT clients.
     Replicant,
 }
 

@@ -1,5 +1,5 @@
 //! The cluster under test: its node processes and the network between them. Nodes are identified by
-//! their index in `Cluster::nodes`.
+//! their index in `Cluster::nodes`. Cores are the Raft members; replicants serve MQTT clients.
 //!
 //! - `bootstrap`: starts the nodes and joins them into one cluster.
 //! - `layout`: node names and addresses.
@@ -53,6 +53,7 @@ impl Cluster {
         recorder: &Recorder,
     ) -> anyhow::Result<Self> {
         let work_dir = WorkDir::new()?;
+        // The cookie is the shared secret that admits nodes to the cluster.
         let secret = format!("jepsen {} {}", recorder.run_id(), std::process::id());
         let cookie = work_dir.path().join("cookie");
         let mut options = OpenOptions::new();
@@ -133,7 +134,7 @@ impl Cluster {
     }
 
     /// Returns why the cluster has not converged, or `None` if all members are healthy and at the
-    /// same revision.
+    /// same revision (applied Raft index).
     pub(crate) async fn convergence_problem(&self) -> Option<String> {
         let mut revision = None;
         for (node, status) in self.fetch_statuses(self.members()).await {

@@ -42,6 +42,7 @@ pub(crate) struct Node {
     /// Whether the node belongs to the test cluster. False for a spare core that has not joined.
     pub(crate) is_member: bool,
     pub(crate) machine: Machine,
+    /// The path of the node's network namespace, if it has one.
     namespace: Option<String>,
     /// The deliberately injected bug to enable, if any.
     pub(super) mutant: Option<String>,

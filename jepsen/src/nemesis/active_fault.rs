@@ -20,8 +20,8 @@ const MAX_ELECTION_MS: u64 = 4_000;
 /// skew.
 const CLOCK_TOLERANCE_S: i64 = 30;
 
-/// Evidence for a core that detected its full disk in time. It keeps running and, if it is the
-/// leader, keeps its leadership.
+/// Evidence for a core (Raft member) that detected its full disk before a write failed. It keeps
+/// running and, if it is the leader, keeps its leadership.
 const DISK_FULL_EVIDENCE: &str = "the node rejects new messages";
 
 pub(crate) struct ActiveFault {
@@ -242,6 +242,7 @@ impl ActiveFault {
         Ok(())
     }
 
+    /// Describes the fault's observable effect, or returns `None` if there is none yet.
     async fn find_evidence(&self, cluster: &Cluster) -> anyhow::Result<Option<String>> {
         let mut nodes = self.nodes.iter().map(|node| &cluster.nodes[*node]);
         let evidence_if =

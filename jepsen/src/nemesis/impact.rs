@@ -7,6 +7,7 @@ use super::{DiskFault, FaultKind};
 
 /// The cluster's members, as node indices.
 pub(super) struct Members {
+    /// The Raft voters.
     pub(super) cores: Vec<usize>,
     pub(super) all: Vec<usize>,
 }

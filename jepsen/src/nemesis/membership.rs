@@ -1,5 +1,8 @@
 //! Membership faults: adds and removes nodes of the test cluster through the admin API, as an
 //! operator would.
+//!
+//! Cores are the Raft members; replicants serve MQTT clients. The *spare core* is an extra node
+//! that runs only during a fault.
 
 use std::time::Duration;
 

@@ -80,7 +80,8 @@ pub(crate) enum DiskFault {
     PowerLoss,
 }
 
-/// A node that a fault applies to. Indices start at 0 within each role.
+/// A node that a fault applies to. Cores are the Raft members; replicants serve MQTT clients.
+/// Indices start at 0 within each role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Target {

@@ -1,5 +1,8 @@
 //! Generates the fault schedule of a run. Faults never overlap, and the same settings and seed
 //! always give the same schedule.
+//!
+//! A *nemesis* generates one family of faults. Its targets are cores (Raft members) and replicants
+//! (nodes that serve MQTT clients).
 
 use quorate_checkers::rng::Rng;
 
@@ -70,11 +73,11 @@ pub(super) const NEMESES: &[Nemesis] = &[
 const FIRST_FAULT_MS: u64 = 3_000;
 /// The load continues for at least this long after the last fault.
 const FINAL_LOAD_MS: u64 = 1_000;
-/// Ranges of fault durations. A node's lease expires after 6 s, so it survives short faults but not
-/// long ones.
+/// Ranges of fault durations. The cluster marks a silent node down after 6 s, so a node stays up
+/// through short faults but not long ones.
 const SHORT_FAULT_MS: (u64, u64) = (1_000, 5_000);
 const LONG_FAULT_MS: (u64, u64) = (7_000, 12_000);
-/// A core may not write for two seconds, so a shorter disk fault could go unnoticed.
+/// A core can go two seconds without writing, so a shorter disk fault could go unnoticed.
 const MIN_DISK_FAULT_MS: u64 = 4_000;
 /// Range of the gap between faults, in which the cluster recovers.
 const RECOVERY_GAP_MS: (u64, u64) = (4_000, 8_000);

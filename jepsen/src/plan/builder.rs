@@ -27,6 +27,7 @@ impl<'a> ScriptBuilder<'a> {
     pub(super) fn new(settings: &'a Settings) -> Self {
         Self {
             settings,
+            // The label `1` selects a random stream of its own, independent of the faults.
             rng: Rng::derive(settings.seed, &[1]),
             clients: settings.clients,
             rate: settings.rate,
@@ -34,7 +35,8 @@ impl<'a> ScriptBuilder<'a> {
         }
     }
 
-    /// Adds a client named after `role` on a random replicant. Its script has no steps yet.
+    /// Adds a client named after `role` on a random replicant (a node that serves MQTT clients).
+    /// Its script has no steps yet.
     pub(crate) fn add_client(&mut self, role: &str) -> &mut Script {
         let number = self.scripts.len() + 1;
         let replicant = self.rng.below(u64::from(self.settings.replicants)) as u32;

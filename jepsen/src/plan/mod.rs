@@ -48,7 +48,7 @@ pub(crate) struct Settings {
     #[arg(long, default_value = "auto")]
     pub(crate) tier: Tier,
     /// Mutant (deliberately injected bug) to enable on all nodes; needs a debug build
-    #[arg(long = "plant", hide = true)]
+    #[arg(long, alias = "plant", hide = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mutant: Option<String>,
 }
@@ -69,6 +69,7 @@ impl Plan {
     }
 
     pub(crate) fn new(settings: Settings) -> Self {
+        // The label `2` selects a random stream of its own, independent of the client scripts.
         let faults = nemesis::generate_faults(&settings, &mut Rng::derive(settings.seed, &[2]));
         let plan = Self {
             settings,

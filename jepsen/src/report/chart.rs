@@ -45,9 +45,10 @@ impl Chart {
         MARGIN_LEFT + (WIDTH - MARGIN_LEFT - MARGIN_RIGHT) * at as f64 / duration as f64
     }
 
-    pub(super) fn add(&mut self, svg_start_tag: std::fmt::Arguments<'_>) {
+    /// Appends SVG markup to the chart.
+    pub(super) fn add(&mut self, markup: std::fmt::Arguments<'_>) {
         // Writing to a string never fails.
-        let _ = self.body.write_fmt(svg_start_tag);
+        let _ = self.body.write_fmt(markup);
     }
 
     fn draw_time_axis(&mut self) {

@@ -1,5 +1,8 @@
 //! Builds the counterexample shown in the report: the operations and events from the history that
 //! are relevant to a property violation, in chronological order.
+//!
+//! A violation's *subjects* are the message IDs, clients, topics, nodes or revisions that it
+//! concerns.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +14,7 @@ use quorate_checkers::properties::Violation;
 
 /// More events than this would make the timeline unreadable.
 const MAX_EVENTS: usize = 80;
+/// How much of the history is shown before and after the violation.
 pub(super) const CONTEXT_BEFORE: Micros = 1_000_000;
 pub(super) const CONTEXT_AFTER: Micros = 500_000;
 
@@ -150,8 +154,8 @@ impl EventSelector<'_> {
     }
 
     /// Returns the actor and description of an operation, if it is relevant.
-    fn describe_action(&self, describe_action: &Action) -> Option<(String, String)> {
-        let (connection, is_relevant, description) = match describe_action {
+    fn describe_action(&self, action: &Action) -> Option<(String, String)> {
+        let (connection, is_relevant, description) = match action {
             Action::Connect {
                 connection,
                 client,

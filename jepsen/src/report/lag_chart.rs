@@ -1,5 +1,5 @@
 //! Draws the report's replication chart: one row that shows the leader over time, and one row per
-//! node, shaded by how many revisions it lagged behind the most advanced node.
+//! node, shaded by how many revisions (Raft entries) it lagged behind the most advanced node.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const FULL_COLOUR_LAG: f64 = 1_000.0;
 const BUCKETS: u64 = 400;
 
 pub(super) fn draw(metrics: &Metrics<'_>, history: &IndexedHistory) -> Chart {
-    // The time and revision of each state that a node reported, by node name.
+    // The time and revision of each view (replicated state) that a node reported, by node name.
     let mut nodes = BTreeMap::<&str, Vec<(u64, u64)>>::new();
     for view in &history.views {
         nodes

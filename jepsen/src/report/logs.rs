@@ -76,9 +76,9 @@ impl Display for Line {
 
 /// Formats a JSON log line; other text is passed through. Returns `None` for TRACE lines, which
 /// report every state change.
-fn parse_line(parse_line: &str, start_unix_ms: Option<u64>) -> Option<Line> {
-    let Ok(Value::Object(fields)) = serde_json::from_str(parse_line) else {
-        let text = parse_line.to_owned();
+fn parse_line(raw_line: &str, start_unix_ms: Option<u64>) -> Option<Line> {
+    let Ok(Value::Object(fields)) = serde_json::from_str(raw_line) else {
+        let text = raw_line.to_owned();
         return Some(Line { at: None, text });
     };
     let field = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default();

@@ -35,6 +35,7 @@ pub(super) struct OpStats {
 }
 
 pub(super) struct Metrics<'a> {
+    /// The duration of the run.
     pub(super) end: Micros,
     pub(super) faults: &'a [Fault],
     /// Latencies of successful operations, grouped by the time bucket of their invocation.
@@ -55,7 +56,7 @@ impl<'a> Metrics<'a> {
         let end = history.end.max(1);
         let bucket_of = |at: Micros| (at as usize * BUCKETS / end as usize).min(BUCKETS - 1);
         let mut pending = BTreeMap::new();
-        let mut figures = Self {
+        let mut metrics = Self {
             end,
             faults: &history.faults,
             latencies: BTreeMap::new(),
@@ -82,28 +83,28 @@ impl<'a> Metrics<'a> {
                     };
                     let connection = history.connections.get(connection);
                     let node = connection.map_or("?", |connection| &connection.node);
-                    figures.node_stats.entry((node, kind)).or_default().invoked += 1;
+                    metrics.node_stats.entry((node, kind)).or_default().invoked += 1;
                     pending.insert(*operation, (node, kind, entry.at));
                 }
                 Event::Ok { operation, .. } => {
-                    figures.succeeded[bucket_of(entry.at)] += 1;
+                    metrics.succeeded[bucket_of(entry.at)] += 1;
                     if let Some((node, kind, invoked_at)) = pending.remove(operation) {
-                        let stats = figures.node_stats.entry((node, kind)).or_default();
+                        let stats = metrics.node_stats.entry((node, kind)).or_default();
                         stats.latencies.push(entry.at - invoked_at);
-                        let buckets = figures.latencies.entry(kind);
+                        let buckets = metrics.latencies.entry(kind);
                         let buckets = buckets.or_insert_with(|| vec![Vec::new(); BUCKETS]);
                         buckets[bucket_of(invoked_at)].push(entry.at - invoked_at);
                     }
                 }
-                Event::Fail { .. } | Event::Info { .. } => figures.failed[bucket_of(entry.at)] += 1,
-                Event::Received(_) => figures.received[bucket_of(entry.at)] += 1,
+                Event::Fail { .. } | Event::Info { .. } => metrics.failed[bucket_of(entry.at)] += 1,
+                Event::Received(_) => metrics.received[bucket_of(entry.at)] += 1,
                 Event::Leader { node, term } => {
-                    figures.leader_changes.push((entry.at, node.clone(), *term));
+                    metrics.leader_changes.push((entry.at, node.clone(), *term));
                 }
                 _ => {}
             }
         }
-        figures
+        metrics
     }
 
     pub(super) const fn bucket_midpoint(&self, bucket: usize) -> Micros {

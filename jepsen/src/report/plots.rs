@@ -53,6 +53,7 @@ pub(super) fn latency(metrics: &Metrics<'_>) -> Chart {
 pub(super) fn rate(metrics: &Metrics<'_>) -> Chart {
     let mut chart = Chart::new("Operations and messages per second", 0..metrics.end, HEIGHT);
     chart.shade_faults(metrics.faults);
+    // Colour index, legend label and counts per time bucket.
     let series = [
         (2, "operations ok", &metrics.succeeded),
         (1, "failed or indeterminate", &metrics.failed),

@@ -1,5 +1,6 @@
 //! The `ghost` workload: clients with several subscriptions repeatedly disconnect and reconnect to
-//! random nodes. Tests that no stale routes or client entries remain.
+//! random nodes. Tests that no stale ("ghost") subscription routes or client entries remain in the
+//! cluster state.
 
 use crate::plan::{Op, ScriptBuilder};
 

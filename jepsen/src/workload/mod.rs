@@ -90,6 +90,7 @@ const WORKLOADS: &[Workload] = &[
 const MIN_CLIENTS_PER_WORKLOAD: u32 = 6;
 
 const ALWAYS_IN_MIXED: &str = "qos";
+/// The `--workload` values that combine several workloads.
 const MIXED: &str = "mixed";
 const ALL: &str = "all";
 

@@ -1,5 +1,6 @@
 //! The `prefix` workload: clients constantly subscribe and unsubscribe, which changes the
-//! replicated state. Tests that all nodes have the same state at the same revision.
+//! replicated state. Tests that nodes that have applied the same prefix of the Raft log have the
+//! same state.
 
 use crate::plan::{Op, ScriptBuilder, Subscription};
 

@@ -1,4 +1,6 @@
-//! End-to-end tests of the `jepsen` fault-injection harness, run through its command line.
+//! End-to-end tests of the `jepsen` fault-injection harness, run through its command line. Its exit
+//! codes are 0 (valid), 1 (invalid), 2 (inconclusive), 254 (usage error) and 255 (failed or
+//! interrupted).
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::fs;
@@ -111,6 +113,7 @@ fn interrupted_run_keeps_history_and_cleans_up() {
     let deadline = Instant::now() + TIMEOUT;
     let run_dir = loop {
         let results = dir.path().join("results");
+        // Wait until all six nodes of the default cluster are running.
         if results.exists() && count_processes(dir.path().to_str().unwrap()) >= 6 {
             break only_subdirectory(&results);
         }
@@ -145,7 +148,7 @@ fn invalid_arguments_give_distinct_exit_codes() {
         ("run --cores 0", 254, "1..=7"),
         ("check nowhere", 255, "cannot read nowhere"),
         (
-            "run --plant DropMesages --seed 1 --tier process",
+            "run --mutant DropMesages --seed 1 --tier process",
             255,
             "unknown mutant DropMesages",
         ),

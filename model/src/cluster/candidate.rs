@@ -21,8 +21,8 @@ pub struct Candidate {
     pub version: String,
 }
 
-/// How a candidate authenticated. The core that proposes the join has verified the proof; the
-/// replicated state holds no secret to verify it with.
+/// How a candidate authenticated. The core (Raft member) that proposes the join has verified the
+/// proof; the replicated state holds no secret to verify it with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum JoinCredential {
     /// A join token created by an operator.

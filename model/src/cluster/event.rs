@@ -29,9 +29,10 @@ pub enum EventKind {
         node: NodeId,
         name: NodeName,
         roles: Roles,
-        admission: JoinCredential,
+        credential: JoinCredential,
     },
-    /// A new incarnation started, or the node's addresses or version changed.
+    /// A new incarnation started (the node restarted or rejoined), or the node's addresses or
+    /// version changed.
     Up {
         node: NodeId,
         name: NodeName,
@@ -76,9 +77,9 @@ impl fmt::Display for EventKind {
             Self::Admitted {
                 name,
                 roles,
-                admission,
+                credential,
                 ..
-            } => write!(f, "{name} joined as {roles} using {admission}"),
+            } => write!(f, "{name} joined as {roles} using {credential}"),
             Self::Up {
                 name,
                 incarnation,
@@ -122,11 +123,11 @@ mod tests {
         let node = NodeId::new(2);
         let name = || NodeName::new("core2@10.0.0.2").unwrap();
         let incarnation = Incarnation::new(3);
-        let admitted = |roles, admission| EventKind::Admitted {
+        let admitted = |roles, credential| EventKind::Admitted {
             node,
             name: name(),
             roles,
-            admission,
+            credential,
         };
         let up = |addresses: &[&str]| EventKind::Up {
             node,

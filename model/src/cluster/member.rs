@@ -22,10 +22,11 @@ pub struct Member {
     pub key: [u8; NODE_KEY_BYTES],
     pub addresses: Vec<String>,
     pub version: String,
-    /// Determines when this core may start an election. Unique among cores, `None` for other nodes,
-    /// and fixed for as long as the node is a member.
+    /// Staggers election timeouts: a core with a lower slot starts a Raft election sooner. Unique
+    /// among cores, `None` for other nodes, and fixed for as long as the node is a member.
     pub election_slot: Option<u32>,
-    /// The latest incarnation. Requests from earlier ones are rejected.
+    /// Increases whenever the node restarts or rejoins. Requests from earlier incarnations are
+    /// rejected.
     pub incarnation: Incarnation,
     pub liveness: Liveness,
     /// The node is leaving the cluster; this cannot be undone. A core remains a member and keeps
@@ -46,7 +47,8 @@ pub enum Roles {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Liveness {
     Up,
-    /// The node has joined but not yet started, or its lease has expired.
+    /// The node has joined but not yet started, or it has stopped renewing its lease with the
+    /// leader.
     Down {
         since: Timestamp,
     },

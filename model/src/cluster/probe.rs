@@ -1,5 +1,5 @@
-//! Messages exchanged during bootstrap, when new cores probe each other to find an existing cluster
-//! or to agree on which of them (the founder) creates one.
+//! Messages exchanged during bootstrap, when new cores (Raft members) probe each other to find an
+//! existing cluster or to agree on which of them (the founder) creates one.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

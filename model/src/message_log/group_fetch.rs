@@ -14,8 +14,8 @@ use crate::topic::filter::TopicFilter;
 /// A [`GroupFetch`] with the node on whose behalf it is made.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupFetchRequest {
-    /// The node incarnation that hosts the members. It may differ from the sender, because requests
-    /// are forwarded to the shard leader.
+    /// The node that hosts the members, and its incarnation (restart counter). It may differ from
+    /// the sender, because requests are forwarded to the shard leader.
     pub origin: Origin,
     pub fetch: GroupFetch,
 }
@@ -26,7 +26,8 @@ pub struct GroupFetch {
     pub shard: u8,
     /// The group's `$share/GROUP/FILTER` filter.
     pub group: TopicFilter,
-    /// The cluster state revision that the leader must have applied before it serves the request.
+    /// The Raft index of the cluster state that the leader must have applied before it serves the
+    /// request.
     pub min_revision: Revision,
     /// The `leader_term` of the previous response, or 0 if there was none. The leader assigns
     /// messages only if this is its own term, because only then has it seen all of the node's acks.
@@ -37,8 +38,8 @@ pub struct GroupFetch {
     pub in_flight: Vec<Offset>,
     /// How many more messages the node can accept.
     pub capacity: u32,
-    /// Restricts new messages to those whose key maps to this node. `None` if the strategy has no
-    /// affinity or the node has no connected member.
+    /// Restricts new messages to those whose routing key hashes to this node. `None` if the group's
+    /// dispatch strategy has no affinity or the node has no connected member.
     pub affinity: Option<Affinity>,
     /// Increases with each request of a node, so that the leader can reject superseded ones.
     pub sequence: u64,

@@ -12,6 +12,7 @@ use crate::ids::{Epoch, Revision, SessionId};
 use crate::message_log::{PublishId, UnreleasedId};
 
 const HEADER_BYTES: usize = 7;
+/// Session, epoch and packet ID.
 const ID_BYTES: usize = 18;
 /// Flag: the message carries a [`PublishId`]. Only QoS 2 messages do.
 const HAS_ID: u8 = 1;

@@ -55,7 +55,8 @@ pub struct UnreleasedId {
     pub packet_id: u16,
 }
 
-/// An [`UnreleasedId`] with the fencing epoch of the node that submits it.
+/// An [`UnreleasedId`] with the fencing epoch of the node that submits it. The epoch increases
+/// whenever a node takes ownership of the publishing client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PublishId {
     pub unreleased: UnreleasedId,

@@ -1,5 +1,8 @@
-//! The RPC messages with which broker nodes write to and read from the message log, which the core
-//! nodes store.
+//! The RPC messages with which broker nodes write to and read from the message log, which holds the
+//! messages for persistent sessions.
+//!
+//! The log is divided into shards, each a Raft group on the core nodes. A revision is a Raft index
+//! of the cluster state, which holds the sessions' subscriptions.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! Chunked snapshots of the state of a message log shard. They contain no messages: those stay in
-//! the Raft log.
+//! Chunked snapshots of the state of a message log shard: its offsets and the tables that
+//! deduplicate requests and QoS 2 messages. They contain no messages: those stay in the Raft log.
 //!
 //! ```text
 //! Header Requests* Publishers* Unreleased* End(digest)
@@ -25,8 +25,11 @@ enum Chunk {
         next_offset: Offset,
         trim_offset: Offset,
     },
+    /// The last applied request of each node.
     Requests(Vec<(NodeId, AppliedRequest)>),
+    /// The highest fencing epoch of each publishing session.
     Publishers(Vec<(SessionId, Epoch)>),
+    /// The QoS 2 messages that await PUBREL.
     Unreleased(Vec<UnreleasedId>),
     End {
         digest: Digest,

@@ -19,7 +19,8 @@ pub struct ShardState {
     pub(super) requests: Table<Requests>,
     /// The IDs of QoS 2 messages that were appended and still await PUBREL.
     pub(super) unreleased: Table<Unreleased>,
-    /// The highest ownership epoch seen for each publishing session, to fence off former owners.
+    /// The highest epoch seen for each publishing session. The epoch increases whenever a node
+    /// takes ownership of the client, so it fences off former owners.
     pub(super) publishers: Table<Publishers>,
 }
 
@@ -30,6 +31,7 @@ pub(super) struct Progress {
     pub(super) revision: Revision,
     /// Hash chained over all applied entries.
     pub(super) chain_hash: Digest,
+    /// The latest leader timestamp of any applied entry.
     pub(super) time: Timestamp,
     /// The offset that the next message will get.
     pub(super) next_offset: Offset,

@@ -12,7 +12,8 @@ use crate::ids::{
 use crate::state::command::{Batch, Command, Request};
 use crate::state::reply::{Rejection, Reply, RequestRejection};
 
-/// A QoS 2 publish ID of the test session under its first ownership epoch.
+/// A QoS 2 publish ID of the test session at epoch 1. The epoch increases whenever a node takes
+/// ownership of the client.
 fn publish_id(packet_id: u16) -> PublishId {
     publish_id_at_epoch(1, packet_id)
 }
@@ -48,6 +49,8 @@ fn append_with_ids(ids: &[Option<PublishId>]) -> Command {
     }
 }
 
+/// A request from `node`. Its `incarnation` increases when it restarts, and `sequence` with each
+/// new request.
 fn request(node: u64, incarnation: u64, sequence: u64, commands: Vec<Command>) -> Request {
     Request {
         origin: Origin {

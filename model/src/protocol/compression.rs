@@ -1,8 +1,8 @@
 //! LZ4 compression of encoded frames, used for Raft entries.
 //!
 //! The commands in one entry are very similar (common topic prefixes, consecutive client IDs), so
-//! they compress well. Every core holds an entry in its log cache and in the store's pages and
-//! buffers, which multiplies the saving.
+//! they compress well. Every Raft member holds an entry in its log cache and in the store's pages
+//! and buffers, which multiplies the saving.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,8 @@
 //! The control protocol: RPCs between cluster members for membership changes, lease renewal,
 //! certificate renewal and admin queries.
+//!
+//! Cores are the Raft members. Replicants serve MQTT clients for as long as they hold a lease from
+//! the leader. An incarnation is one run of a node, and a revision is a Raft log index.
 
 use std::time::Duration;
 
@@ -140,9 +143,12 @@ pub struct ClientReport {
     pub protocol: String,
     /// How long the connection may be idle, in seconds. 0 means no limit.
     pub keepalive_timeout_s: u32,
+    /// The session expiry interval.
     pub expiry_s: u32,
     pub subscriptions: u64,
+    /// Messages waiting to be sent to the client.
     pub queued: u64,
+    /// Messages sent to the client but not yet acknowledged.
     pub inflight: u64,
     /// The first few topic filters. Filled only when a single client was requested.
     pub filters: Vec<TopicFilter>,
@@ -192,7 +198,10 @@ pub struct NodeReport {
     pub role: Role,
     pub term: u64,
     pub leader: Option<NodeId>,
+    /// The index of the last applied Raft entry.
     pub applied: u64,
+    /// The index of the last entry in a core's Raft log. A replicant reports the latest revision of
+    /// the core that it replicates from.
     pub last_log: u64,
     pub version: String,
     /// The serial of the CA that signed the node's certificate.

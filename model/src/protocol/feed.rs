@@ -1,5 +1,6 @@
-//! The feed protocol, with which a replicant replicates the cluster view from a core by long
-//! polling.
+//! The feed protocol, with which a replicant (a node outside Raft) long-polls a core (a Raft
+//! member) for changes to the view, the part of the cluster state that brokers need. A revision is
+//! a Raft log index.
 //!
 //! ```text
 //! Poll(after r) ── held until there is a revision beyond r ──> Update(r+1 ..= s)
@@ -8,8 +9,8 @@
 //! ```
 //!
 //! A replicant polls again as soon as it has applied an update. A slow replicant therefore receives
-//! larger updates without delaying others, and each poll doubles as a progress report and a
-//! heartbeat.
+//! larger updates without delaying others. Each poll doubles as a progress report and as a
+//! heartbeat that renews the replicant's lease to serve clients.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -52,7 +53,7 @@ pub struct FeedPoll {
     pub offset: u64,
     /// The revision up to which the replicant has acted on the changes that it received.
     pub applied: Revision,
-    /// The highest visibility watermark that the replicant has received.
+    /// The highest `FeedUpdate::watermark` that the replicant has received.
     pub watermark: Revision,
     /// Identifies this poll. The core echoes it in `FeedUpdate::leased_poll_seq`, so that the
     /// replicant can count its lease from the time it sent the poll.
@@ -88,6 +89,7 @@ pub struct FeedUpdate {
     /// The next page of an entry too large for one response. If this is not empty, `changes` is.
     /// The last page arrives in `changes`.
     pub partial: Vec<u8>,
+    /// Notifications addressed to this replicant only, such as client takeovers.
     pub notices: Vec<Notice>,
     /// The core's latest revision. It covers everything committed before the lease was granted.
     pub core_revision: Revision,

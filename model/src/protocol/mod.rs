@@ -4,7 +4,7 @@
 //! - `compression`: LZ4 compression of frames.
 //! - `wire`: encoding of Raft entries, requests and their outcomes.
 //! - `control`: RPCs for membership, leases and admin queries.
-//! - `feed`: the protocol with which a replicant replicates the cluster view from a core.
+//! - `feed`: how nodes outside Raft replicate their part of the cluster state from a Raft member.
 
 pub(crate) mod compression;
 pub mod control;

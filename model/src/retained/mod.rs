@@ -1,5 +1,5 @@
 //! Retained messages as stored in the cluster state. For each topic the message with the highest
-//! Raft revision wins; wall clocks play no part.
+//! revision (Raft log index) wins; wall clocks play no part.
 //!
 //! `scan` finds the messages that match a filter, and `totals` tracks their size and expiry.
 

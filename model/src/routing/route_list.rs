@@ -16,7 +16,7 @@ impl RouteList {
         Self(routes)
     }
 
-    /// The number of routes, one per filter and holder.
+    /// The number of routes. A filter counts once for each node or pseudo node that holds it.
     pub fn len(&self) -> usize {
         self.0.len()
     }

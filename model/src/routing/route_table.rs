@@ -10,10 +10,11 @@ use crate::state::schema::{RouteKey, Routes};
 use crate::state::table::{Table, take_rows};
 use crate::topic::filter::TopicFilter;
 
-/// Memory of a route on a core, excluding its filter text.
+/// Approximate memory use of a route, excluding its filter text.
 const ROUTE_BYTES: usize = 192;
 
-/// Has the same row order and digest as a single [`Table`] of all routes.
+/// All routes, partitioned by holder. Row order and digest (the hash that replicas compare) equal
+/// those of a single [`Table`] of all routes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteTable {
     partitions: BTreeMap<NodeId, Partition>,

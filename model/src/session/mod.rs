@@ -2,6 +2,9 @@
 //! connection and the node that serves it. Their messages are in the sharded message log; a session
 //! holds one cursor per shard.
 //!
+//! A node *claims* a client ID to become its owner. The revision (Raft log index) of the claim is
+//! the owner's *epoch*, which fences off earlier owners.
+//!
 //! ```text
 //! ClaimSession ──> connected ── LeaveSession, or its node goes down ──> offline
 //!                     ^                                                  |    |
@@ -29,12 +32,12 @@ use crate::topic::filter::TopicFilter;
 
 /// The session expiry interval that means "never expires".
 pub(crate) const NEVER_EXPIRES_S: u32 = u32::MAX;
-/// How long the current owner has to hand a session over cleanly after its client has connected to
-/// another node.
+/// How long the current owner has to hand a session over (commit its final checkpoint) after its
+/// client has connected to another node.
 pub const HANDOVER_TIMEOUT_MS: u64 = 192;
 
-// Sizes charged against replicated limits. They must be equal on all cores, so they are not derived
-// from the memory layout. Each is at least the encoded size.
+// Sizes charged against replicated limits. They must be equal on all replicas, so they are not
+// derived from the memory layout. Each is at least the encoded size.
 const CURSOR_BYTES: usize = 48;
 const OFFSET_BYTES: usize = 8;
 const PACKET_ID_BYTES: usize = 2;
@@ -77,7 +80,7 @@ pub struct SessionRequest {
     /// The requesting node served the session under the `expected` epoch and still has all of its
     /// state.
     pub has_local_state: bool,
-    /// Do not wait for the current owner to hand the session over: it has already had its time.
+    /// Do not wait for the current owner to hand the session over, because the wait has timed out.
     pub force_takeover: bool,
 }
 
@@ -226,8 +229,8 @@ impl Subscription {
 
 /// Like `Subscription::is_logged`, for a filter and parameters that are stored separately.
 pub(crate) fn is_logged(filter: &TopicFilter, params: SubscriptionParams) -> bool {
-    let is_logged = params.qos != QoS::AtMostOnce || params.was_logged;
-    is_logged && filter.share_group().is_none()
+    let qos_needs_log = params.qos != QoS::AtMostOnce || params.was_logged;
+    qos_needs_log && filter.share_group().is_none()
 }
 
 /// Whether this is a shared subscription with QoS above 0, whose messages are logged for the group

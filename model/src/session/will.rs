@@ -1,7 +1,7 @@
 //! MQTT wills, published when a client disconnects abnormally.
 //!
-//! A will is stored in the cluster state together with the claim of its client ID, so it outlives
-//! the node that serves the client. Only the node that removes it from the state publishes it.
+//! A will is stored in the cluster state when a node claims (takes ownership of) the client ID, so
+//! it outlives that node. Only the node that removes it from the state publishes it.
 //!
 //! ```text
 //! ClaimWithWill ──> stored ── connection lost: TakeWill ──────────> the owner publishes it
@@ -30,7 +30,7 @@ pub struct Will {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct StoredWill {
-    /// The epoch of the claim that registered the will.
+    /// Identifies the claim that registered the will, by its Raft log index.
     pub epoch: Epoch,
     pub will: Will,
     /// When the will should be published. `None` while the client's owner is up.

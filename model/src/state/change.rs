@@ -19,6 +19,7 @@ pub enum Change {
     MemberRemoved {
         node: NodeId,
     },
+    /// The node in `origin` now needs the messages that match `filter`.
     RouteAdded {
         origin: Origin,
         filter: TopicFilter,

@@ -1,7 +1,10 @@
 //! The commands that nodes propose to the cluster state and to the message log's shards.
 //!
 //! A node (the *origin*) sends commands in a [`Request`]. The leader combines the waiting requests
-//! into one [`Batch`], which is one Raft entry.
+//! into one [`Batch`], which is one Raft entry. The entry's index is its *revision*.
+//!
+//! An *incarnation* is one run of a node, until it restarts or its lease expires. A node *claims* a
+//! client ID to become its owner; the claim's revision is the owner's *epoch*, a fencing token.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -101,8 +104,9 @@ pub enum Command {
         certificate: Vec<u8>,
         key: SecretKey,
     },
-    /// Completes a CA rotation by no longer trusting the old authority. Rejected if any member is
-    /// missing from `renewed`, for example because it has just joined.
+    /// Completes a CA rotation by no longer trusting the old authority. `renewed` lists the nodes
+    /// with a certificate from the new one. Rejected if any member is missing from it, for example
+    /// because it has just joined.
     RemoveAuthority {
         serial: u32,
         renewed: Vec<NodeId>,

@@ -1,5 +1,7 @@
 //! Invariants that span the tables of the cluster state. They hold after any sequence of commands,
 //! and are checked when a snapshot is restored.
+//!
+//! `view` holds the tables that all nodes replicate, and `core` those that only Raft members hold.
 
 use crate::cluster::rules::find_invalid_slot;
 use crate::cluster::token::TokenRole;
@@ -47,8 +49,8 @@ fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
-/// Routes and claims must belong to a live incarnation, wills that are not yet due to an owned
-/// client, and cached requests to a member.
+/// Routes and client ownership must belong to a node that is up, in its current incarnation (run).
+/// Wills that are not yet due must belong to an owned client, and cached requests to a member.
 fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let is_live = |node: NodeId, incarnation: Incarnation| {
         let member = view.members.get(&node);

@@ -157,7 +157,7 @@ impl CoreTables {
         Some((client.clone(), self.will(client)?.clone()))
     }
 
-    /// Calls `orphan_client` for every client of `node`, whose incarnation has ended.
+    /// Calls `orphan_client` for every client of `node`, which has gone down or restarted.
     pub(super) fn orphan_clients_of(&mut self, node: NodeId, time: Timestamp) {
         let clients: Vec<ClientId> = self
             .clients_by_node

@@ -21,7 +21,7 @@ impl Digest {
         Self::new(self.get().wrapping_sub(row.get()))
     }
 
-    /// Extends the hash chain over the Raft log by one entry.
+    /// Extends the hash chain over the Raft log by the entry at index `revision`.
     #[must_use]
     pub fn chained(self, revision: Revision, entry: &[u8]) -> Self {
         let mut hasher = RowHasher::new(0);

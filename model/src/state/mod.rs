@@ -85,6 +85,7 @@ pub struct ClusterState {
 /// How far the Raft log has been applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Progress {
+    /// The Raft log index of the last applied entry.
     revision: Revision,
     /// Hash chained over all entries up to `revision`.
     chain_hash: Digest,
@@ -227,7 +228,8 @@ impl ClusterState {
                 limit: MAX_COMMANDS as u64,
             });
         }
-        // A retry gets its original replies, even if the sender's incarnation has ended since.
+        // A retry gets its original replies, even if the sender has since restarted or been marked
+        // down.
         if let Some(replies) = self.cached_replies(request) {
             return Ok(replies.clone());
         }

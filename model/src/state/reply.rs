@@ -1,5 +1,8 @@
 //! The results of applying a Raft entry: one outcome per request and, within it, one reply per
 //! command.
+//!
+//! A revision is a Raft log index. A node claims a client ID to become its owner, and the claim's
+//! revision is the owner's epoch. A node's incarnation increases whenever it restarts or rejoins.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -58,7 +61,7 @@ pub enum Reply {
     Subscribed {
         since: Revision,
     },
-    /// The messages are in the shard, at offsets below `end`.
+    /// The messages are in the message log shard, at offsets below `end`.
     Appended {
         end: Offset,
     },

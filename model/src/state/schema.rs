@@ -280,7 +280,7 @@ impl Schema for Authorities {
     }
 }
 
-/// Keyed by revision and by position within that entry.
+/// Keyed by revision (Raft log index) and by position within that entry.
 impl Schema for Events {
     const TAG: u8 = 11;
     type Key = (Revision, u32);
@@ -376,7 +376,7 @@ fn hash_event(kind: &EventKind, hasher: &mut RowHasher) {
             node,
             name,
             roles,
-            admission: credential,
+            credential,
         } => {
             write_header(1, node.get(), name.as_str());
             hasher.write_u64(*roles as u64);

@@ -20,11 +20,12 @@ pub(super) struct SessionIndex {
     extra_refs: RouteRefCounts,
 }
 
-/// Reference counts by route holder and filter.
+/// Reference counts by route holder and filter. The holders here are pseudo node IDs.
 ///
 /// A subscription that is served from the message log references two routes: one held by
-/// `NodeId::LOG`, and one held by the log reader ID of the client's owner. A shared filter is held
-/// by `NodeId::LOG`, once per persistent member and once for the group's own session.
+/// `NodeId::LOG`, which makes publishers append to the log, and one held by the reader ID of the
+/// node that owns the client. A shared filter is held by `NodeId::LOG`, once per persistent member
+/// and once for the group's own session.
 type RouteRefCounts = BTreeMap<(NodeId, TopicFilter), u32>;
 
 /// Computes the full reference counts from the tables.

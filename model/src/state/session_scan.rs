@@ -1,8 +1,8 @@
 //! Queries that scan all persistent sessions, for message log retention and the admin API. They run
 //! on a point-in-time copy, so they do not block the state machine.
 //!
-//! A session's *lag* is the number of stored messages after its cursors, whether or not they match
-//! its subscriptions.
+//! A session has one cursor (its next offset) per shard of the log. Its *lag* is the number of
+//! stored messages after its cursors, whether or not they match its subscriptions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -19,11 +19,13 @@ use crate::topic::filter::TopicFilter;
 #[derive(Debug, PartialEq, Eq)]
 pub struct LaggingSession {
     pub client: ClientId,
-    /// The session's current ownership epoch.
+    /// The session's epoch, which changes whenever a node takes ownership of it or it loses
+    /// messages.
     pub epoch: Epoch,
     /// The session's cursor in the shard.
     pub next: Offset,
-    /// The filters served from the log, each with the revision at which it was subscribed.
+    /// The filters served from the log, each with the revision (Raft index) at which it was
+    /// subscribed.
     pub filters: Vec<(TopicFilter, Revision)>,
 }
 
@@ -31,7 +33,7 @@ pub struct LaggingSession {
 #[derive(Debug, PartialEq, Eq)]
 pub struct OfflineSession {
     pub client: ClientId,
-    /// The session's current ownership epoch.
+    /// See `LaggingSession::epoch`.
     pub epoch: Epoch,
     pub need: RetentionNeed,
 }
@@ -85,8 +87,11 @@ impl SessionsSnapshot {
     /// Returns up to `limit` sessions, highest lag first. `shard_ranges` holds the offsets that
     /// each shard stores.
     pub fn most_lagging(&self, shard_ranges: &[Range<Offset>], limit: usize) -> Vec<ClientId> {
-        let log_readers = self.log_readers().collect::<BTreeSet<_>>().into_iter();
-        let mut by_lag: Vec<(u64, &ClientId)> = log_readers
+        let clients = self
+            .clients_reading_log()
+            .collect::<BTreeSet<_>>()
+            .into_iter();
+        let mut by_lag: Vec<(u64, &ClientId)> = clients
             .map(|client| (self.lag(client, shard_ranges), client))
             .collect();
         by_lag.sort_unstable_by(|left, right| right.0.cmp(&left.0).then(left.1.cmp(right.1)));
@@ -275,7 +280,7 @@ impl SessionsSnapshot {
 
     /// The client ID of each subscription that is served from the log, in order and with
     /// duplicates.
-    fn log_readers(&self) -> impl Iterator<Item = &ClientId> {
+    fn clients_reading_log(&self) -> impl Iterator<Item = &ClientId> {
         let subscriptions = self.subscriptions.iter();
         let logged = subscriptions
             .filter(|((_, filter), subscription)| is_logged(filter, subscription.params));

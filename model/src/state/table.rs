@@ -1,4 +1,5 @@
-//! A table of the replicated state: ordered rows with an incrementally maintained digest.
+//! A table of the replicated state: ordered rows with an incrementally maintained digest, the hash
+//! with which replicas check that they agree.
 //!
 //! Rows live in a persistent map, so a clone takes constant time and is unaffected by later writes.
 //! Snapshots are encoded from such clones, off the path that applies entries.

@@ -1,6 +1,9 @@
 //! Tests of the cluster state machine: request deduplication, claims, incarnations and retained
 //! messages. The submodules cover sessions, wills, membership and security.
 //!
+//! A claim makes a node the owner of a client ID; the claim's Raft index is the owner's epoch. A
+//! node's incarnation increases whenever it restarts or rejoins.
+//!
 //! The harness starts with a cluster of nodes 1 and 2. Its methods that submit commands take the
 //! sender's node ID and incarnation as their first two arguments.
 
@@ -333,11 +336,15 @@ fn retained_size_is_limited_and_accounted() {
 #[test]
 fn retain_enforces_quota_of_command() {
     let mut cluster = TestCluster::formed();
-    let mut propose = |topic: &str, size: usize, messages: u32, bytes: u64| {
+    // Returns the limit that the command exceeded, if any.
+    let mut propose = |topic: &str, size: usize, max_messages: u32, max_bytes: u64| {
         let Command::Retain { topic, message, .. } = retain(topic, size) else {
             unreachable!()
         };
-        let quota = RetainedQuota { messages, bytes };
+        let quota = RetainedQuota {
+            messages: max_messages,
+            bytes: max_bytes,
+        };
         let command = Command::Retain {
             topic,
             message,
@@ -379,6 +386,7 @@ fn expired_retained_removal_is_bounded_per_entry() {
     }
     cluster.time = 5_001 + RETAINED_EXPIRY_GRACE_MS;
     let removed = cluster.apply(Vec::new()).changes.len();
+    // About 16 topics of 65 kB fit into the limit of 1 MiB per entry.
     assert!((16..18).contains(&removed), "{removed}");
     assert_eq!(cluster.apply(Vec::new()).changes.len(), MESSAGES - removed);
 }

@@ -35,8 +35,9 @@ const SWEEP_BATCH_SIZE: usize = 512;
 #[derive(Debug)]
 pub struct ClusterView {
     pub(crate) tables: ViewTables,
-    /// Built on the first lookup or persistent subscription. It takes more memory than the
-    /// routes themselves, and a node without clients may never need it.
+    /// Finds the routes (pairs of filter and node) that match a topic. Built on the first lookup or
+    /// persistent subscription: it takes more memory than the routes themselves, and a node without
+    /// clients may never need it.
     route_index: OnceLock<RouteIndex>,
     /// The last Raft entry whose changes have all been applied.
     revision: Revision,
@@ -126,7 +127,8 @@ impl ClusterView {
         self.tables.routes_of(NodeId::LOG).next().is_some()
     }
 
-    /// Whether routes of `holder` belong in the index.
+    /// Whether routes of `holder` belong in the index. A holder is a node, or a pseudo node ID for
+    /// the message log or for a node's log readers.
     fn is_indexed(&self, holder: NodeId) -> bool {
         let local_node = self.local_node;
         let is_local = local_node

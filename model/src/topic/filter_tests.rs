@@ -112,6 +112,7 @@ fn detects_wildcards() {
 
 #[test]
 fn matching_follows_mqtt_rules() {
+    // A filter, topics that it matches, and topics that it does not match.
     let table: [(&str, &[&str], &[&str]); 18] = [
         (
             "a/b",

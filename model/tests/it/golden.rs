@@ -32,6 +32,7 @@ use quorate_model::topic::name::TopicName;
 
 const WRITE_GOLDEN_ENV: &str = "QUORATE_WRITE_GOLDEN";
 
+/// Asserts that the golden file `name` holds exactly `bytes`, and returns its contents.
 fn assert_golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
@@ -63,7 +64,7 @@ fn member(id: u64, roles: Roles) -> Member {
     }
 }
 
-fn join(id: u64, roles: Roles, admission: JoinCredential) -> Command {
+fn join(id: u64, roles: Roles, credential: JoinCredential) -> Command {
     let Member {
         id,
         name,
@@ -83,7 +84,7 @@ fn join(id: u64, roles: Roles, admission: JoinCredential) -> Command {
     };
     Command::AddMember {
         candidate,
-        credential: admission,
+        credential,
     }
 }
 
@@ -140,8 +141,8 @@ fn request(sequence: u64, commands: Vec<Command>) -> Request {
     }
 }
 
-/// A batch that covers membership, routes, claims, retained messages, bans, settings, tokens and
-/// CAs.
+/// A batch (one Raft entry) that covers membership, routes, client ID claims, retained messages,
+/// bans, settings, tokens and CAs.
 fn batch() -> Batch {
     let client = ClientId::new("client-é").unwrap();
     let topic = TopicName::new("plant/7/temperature").unwrap();
@@ -300,7 +301,8 @@ fn snapshot_v1() {
     assert_eq!(restored.digest(), state.digest());
 }
 
-/// Digests are frozen too, or an upgraded core would disagree with the others about the same log.
+/// State hashes are frozen too, or an upgraded core (Raft member) would disagree with the others
+/// about the same log.
 #[test]
 fn digests_v1() {
     let (state, _) = apply_batch();
@@ -315,6 +317,8 @@ fn digests_v1() {
 
 #[test]
 fn feed_v1() {
+    // The feed is the stream of state changes that non-Raft nodes poll from a Raft member. The
+    // files `follow` and `steps` hold one poll and one update.
     let poll = FeedRequest::Poll(FeedPoll {
         after: Revision::new(17),
         chain_hash: Digest::new(5),

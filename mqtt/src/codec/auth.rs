@@ -52,6 +52,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Auth<'a>, D
 }
 
 pub(super) fn encode(auth: &Auth<'_>, out: &mut Vec<u8>) {
+    // Packet type 15 (AUTH), no flags.
     out.push(0xf0);
     let has_properties =
         auth.method.is_some() || auth.data.is_some() || auth.diagnostics != Diagnostics::default();

@@ -133,6 +133,7 @@ fn read_properties<'a>(
 }
 
 pub(super) fn encode(version: Version, connack: &ConnAck<'_>, out: &mut Vec<u8>) {
+    // Packet type 2 (CONNACK), no flags.
     out.push(0x20);
     write_length_prefixed(out, |out| {
         let flags = u8::from(connack.session_present) * SESSION_PRESENT;

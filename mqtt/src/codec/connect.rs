@@ -49,6 +49,7 @@ struct ConnectFlags {
 /// version.
 pub fn decode_connect(frame: Frame<'_>) -> Result<Connect<'_>, DecodeError> {
     if frame.first_byte != CONNECT_FIRST_BYTE {
+        // Packet type 1 is CONNECT, so only its flags can be wrong. Type 0 is reserved.
         return Err(match frame.first_byte >> 4 {
             1 => Malformed::Flags.into(),
             0 => Malformed::ReservedType.into(),
@@ -100,6 +101,8 @@ fn read_version(reader: &mut Reader<'_>) -> Result<(Version, bool), DecodeError>
 }
 
 impl ConnectFlags {
+    /// The bits, from 7 to 0: User Name, Password, Will Retain, Will QoS (two bits), Will Flag,
+    /// Clean Start, reserved.
     fn read(byte: u8, version: Version) -> Result<Self, DecodeError> {
         let is_set = |bit: u8| byte & (1 << bit) != 0;
         let (user_name, password) = (is_set(7), is_set(6));

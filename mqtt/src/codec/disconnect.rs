@@ -73,6 +73,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Disconnect<
 }
 
 pub(super) fn encode(version: Version, disconnect: &Disconnect<'_>, out: &mut Vec<u8>) {
+    // Packet type 14 (DISCONNECT), no flags.
     out.push(0xe0);
     let has_properties = disconnect.session_expiry_s.is_some()
         || disconnect.server_reference.is_some()

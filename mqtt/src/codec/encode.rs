@@ -21,6 +21,7 @@ pub struct TooLarge {
 /// # Panics
 /// If the packet or one of its fields exceeds the maximum length that MQTT can encode.
 pub fn encode(version: Version, packet: &Packet<'_>, out: &mut Vec<u8>) {
+    // The hex literals are first bytes of the fixed header: packet type and flags.
     match packet {
         Packet::Connect(connect) => connect::encode(connect, out),
         Packet::ConnAck(connack) => connack::encode(version, connack, out),

@@ -30,6 +30,7 @@ impl Frame<'_> {
         self.first_byte >> 4 == 10
     }
 
+    /// Whether this is a PINGREQ.
     pub const fn is_ping(self) -> bool {
         self.first_byte >> 4 == 12
     }

@@ -140,7 +140,7 @@ pub(super) fn encode(version: Version, publish: &Publish<'_>, out: &mut Vec<u8>)
     assert_eq!(
         publish.packet_id.is_some(),
         publish.qos != QoS::AtMostOnce,
-        "a packet id belongs to QoS 1 and 2, and is required for both"
+        "a PUBLISH must have a packet ID exactly when its QoS is 1 or 2"
     );
     out.push(first_byte(publish.duplicate, publish.qos, publish.retain));
     write_length_prefixed(out, |out| {
@@ -227,6 +227,7 @@ impl PublishHead<'_> {
         if !self.version.is_v5() {
             return 0;
         }
+        // Each property is one identifier byte followed by its value.
         let alias_bytes = self.topic_alias.map_or(0, |_| 3);
         let expiry_bytes = self.expiry_s.map_or(0, |_| 5);
         let ids = self.subscription_ids.iter();
@@ -242,6 +243,7 @@ impl PublishHead<'_> {
             true => variable_integer_bytes(property_bytes) + property_bytes,
             false => 0,
         };
+        // The topic has a two-byte length prefix.
         2 + self.topic.len() + packet_id_bytes + block_bytes + self.payload_bytes
     }
 }

@@ -112,6 +112,7 @@ pub(crate) const fn min_suback_bytes(code_count: usize) -> usize {
 }
 
 pub(super) fn encode(version: Version, suback: &SubAck<'_>, out: &mut Vec<u8>) {
+    // Packet type 9 (SUBACK), no flags.
     out.push(0x90);
     write_length_prefixed(out, |out| {
         out.extend_from_slice(&suback.packet_id.get().to_be_bytes());
@@ -127,6 +128,7 @@ pub(super) fn encode(version: Version, suback: &SubAck<'_>, out: &mut Vec<u8>) {
 }
 
 pub(super) fn encode_unsuback(version: Version, unsuback: &UnsubAck<'_>, out: &mut Vec<u8>) {
+    // Packet type 11 (UNSUBACK), no flags.
     out.push(0xb0);
     write_length_prefixed(out, |out| {
         out.extend_from_slice(&unsuback.packet_id.get().to_be_bytes());

@@ -52,6 +52,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Subscribe<'
 /// Validates the subscription options byte that follows each topic filter.
 fn check_options(version: Version, options: &[u8]) -> Result<(), DecodeError> {
     let byte = *options.first().ok_or(Malformed::Truncated)?;
+    // The low two bits are the requested QoS. MQTT 3 reserves all other bits.
     let reserved = match version.is_v5() {
         true => byte & RESERVED_OPTION_BITS,
         false => byte & !3,

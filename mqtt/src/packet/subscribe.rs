@@ -60,6 +60,8 @@ impl SubscriptionOptions {
         }
     }
 
+    /// Parses the options byte: QoS (bits 0-1), No Local (2), Retain As Published (3) and Retain
+    /// Handling (4-5). Returns `None` if it is invalid.
     pub(crate) fn from_byte(byte: u8) -> Option<Self> {
         let retain_handling = match byte >> 4 {
             0 => RetainHandling::Always,

@@ -1,4 +1,5 @@
-//! Closing a client's connection, and then detaching or ending its session.
+//! Closing a client's connection, and then detaching its session (keeping it while the client is
+//! offline) or ending it.
 
 use std::sync::Arc;
 
@@ -105,6 +106,9 @@ impl Session {
         self.enter_detached(now)
     }
 
+    /// Starts the expiry and will timers, and gives up the messages that need not wait here: those
+    /// that other members of a shared subscription can take (`redispatch`), and those that can be
+    /// read from the cluster's message log again (`deferred`).
     fn enter_detached(&mut self, now: MonotonicTime) -> Output<'static> {
         self.phase = Phase::Detached;
         self.timers = Timers::new();

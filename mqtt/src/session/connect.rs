@@ -186,6 +186,7 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
     let version = connect.version;
     let requested = connect.receive_maximum.unwrap_or(NonZeroU16::MAX);
     let percent = u64::from(limits.keep_alive_percent);
+    // Seconds to milliseconds (times 1000), scaled by the percentage (divided by 100).
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
     NegotiatedLimits {
         version,

@@ -30,8 +30,8 @@ pub struct Delivery<'a> {
     /// The message's position in the replicated message log, if a persistent session read it from
     /// there.
     pub log_position: Option<LogPosition>,
-    /// Set for a message that a shared subscription group read from the message log. Dropping the
-    /// lease without acking it causes redelivery.
+    /// Set for a message that a shared subscription group read from the message log. The lease is a
+    /// guard: dropping it without acking it causes redelivery.
     pub lease: Option<&'a Arc<DeliveryLease>>,
     /// The message may have been sent before, possibly by another node, so DUP must be set.
     pub is_redelivery: bool,

@@ -5,6 +5,9 @@
 //! PUBLISH --> valid --> Output::Publish --> broker --> Input::PublishResult --> PUBACK or PUBREC
 //!     `-----> invalid --> DISCONNECT, or an ack with an error code
 //! ```
+//!
+//! A persistent session can resume on another node, so its QoS 2 handshakes wait for the cluster.
+//! For example, a PUBREL is sent only after a *checkpoint*, which commits the session's progress.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -120,30 +123,30 @@ impl Session {
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
         if publish.qos > context.limits.max_qos {
-            let detail = "QoS exceeds the server's Maximum QoS";
-            return self.close_with_error(ReasonCode::QoSNotSupported, detail, outbox);
+            let reason_string = "QoS exceeds the server's Maximum QoS";
+            return self.close_with_error(ReasonCode::QoSNotSupported, reason_string, outbox);
         }
         if publish.retain && !context.limits.retain_available {
-            let detail = "retained messages are not available";
-            return self.close_with_error(ReasonCode::RetainNotSupported, detail, outbox);
+            let reason_string = "retained messages are not available";
+            return self.close_with_error(ReasonCode::RetainNotSupported, reason_string, outbox);
         }
         if !publish.subscription_ids.is_empty() {
-            let detail = "client PUBLISH contains a subscription identifier";
-            return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
+            let reason_string = "client PUBLISH contains a subscription identifier";
+            return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
         }
         let topic_alias = publish.topic_alias;
         let mut aliased_topic = None;
         if let Some(alias) = topic_alias {
             if alias.get() > context.limits.topic_alias_maximum {
-                let detail = "topic alias exceeds the Topic Alias Maximum";
-                return self.close_with_error(ReasonCode::TopicAliasInvalid, detail, outbox);
+                let reason_string = "topic alias exceeds the Topic Alias Maximum";
+                return self.close_with_error(ReasonCode::TopicAliasInvalid, reason_string, outbox);
             }
             if publish.topic.is_empty() {
                 aliased_topic = self.inbound().resolve_alias(alias).cloned();
                 if aliased_topic.is_none() {
                     // MQTT 5 section 3.3.4 specifies Protocol Error here, not Topic Alias Invalid.
-                    let detail = "unknown topic alias";
-                    return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
+                    let reason_string = "unknown topic alias";
+                    return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
                 }
             } else {
                 self.inbound().set_alias(alias, publish.topic);
@@ -153,8 +156,12 @@ impl Session {
             return self.emit_publish(publish, aliased_topic, None, false, outbox);
         };
         if self.acks.is_full() {
-            let detail = "more unacknowledged publishes than packet identifiers";
-            return self.close_with_error(ReasonCode::ReceiveMaximumExceeded, detail, outbox);
+            let reason_string = "more unacknowledged publishes than packet identifiers";
+            return self.close_with_error(
+                ReasonCode::ReceiveMaximumExceeded,
+                reason_string,
+                outbox,
+            );
         }
         let mut token = self.ack_token(packet_id, publish.qos);
         if publish.qos == QoS::ExactlyOnce
@@ -174,8 +181,12 @@ impl Session {
             return Output::Nothing;
         }
         if self.exceeds_receive_maximum() {
-            let detail = "unacknowledged publishes exceed the Receive Maximum";
-            return self.close_with_error(ReasonCode::ReceiveMaximumExceeded, detail, outbox);
+            let reason_string = "unacknowledged publishes exceed the Receive Maximum";
+            return self.close_with_error(
+                ReasonCode::ReceiveMaximumExceeded,
+                reason_string,
+                outbox,
+            );
         }
         let slot = self.acks.reserve();
         self.unacked_qos1 += u16::from(publish.qos != QoS::ExactlyOnce);
@@ -191,6 +202,8 @@ impl Session {
         self.emit_publish(publish, aliased_topic, Some(token), false, outbox)
     }
 
+    /// Creates the token that the broker hands back with its result, to identify the packet to
+    /// acknowledge.
     const fn ack_token(&self, packet_id: PacketId, qos: QoS) -> AckToken {
         AckToken {
             packet_id,
@@ -211,8 +224,8 @@ impl Session {
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
         if token.is_none() && payload_format_error(&publish).is_some() {
-            let detail = "payload is declared as UTF-8 but is not valid UTF-8";
-            return self.close_with_error(ReasonCode::PayloadFormatInvalid, detail, outbox);
+            let reason_string = "payload is declared as UTF-8 but is not valid UTF-8";
+            return self.close_with_error(ReasonCode::PayloadFormatInvalid, reason_string, outbox);
         }
         Output::Publish(InboundPublish {
             publish,
@@ -384,8 +397,8 @@ impl Session {
             // Accepting this would free a Receive Maximum slot while the message is still being
             // processed.
             ReleaseOutcome::TooEarly => {
-                let detail = "PUBREL received before PUBREC was sent";
-                return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
+                let reason_string = "PUBREL received before PUBREC was sent";
+                return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
             }
         };
         let token = self.ack_token(id, QoS::ExactlyOnce);
@@ -420,12 +433,16 @@ impl Session {
         for request in subscribe.requests.iter() {
             match TopicFilter::new(request.filter) {
                 Err(error) => {
-                    let detail = error.to_string();
-                    return self.close_with_error(ReasonCode::TopicFilterInvalid, &detail, outbox);
+                    let reason_string = error.to_string();
+                    return self.close_with_error(
+                        ReasonCode::TopicFilterInvalid,
+                        &reason_string,
+                        outbox,
+                    );
                 }
                 Ok(filter) if request.options.no_local && filter.share_group().is_some() => {
-                    let detail = "No Local is not allowed on a shared subscription";
-                    return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
+                    let reason_string = "No Local is not allowed on a shared subscription";
+                    return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
                 }
                 Ok(_) => {}
             }
@@ -450,8 +467,12 @@ impl Session {
     ) -> Output<'a> {
         for filter in unsubscribe.filters.iter() {
             if let Err(error) = TopicFilter::new(filter) {
-                let detail = error.to_string();
-                return self.close_with_error(ReasonCode::TopicFilterInvalid, &detail, outbox);
+                let reason_string = error.to_string();
+                return self.close_with_error(
+                    ReasonCode::TopicFilterInvalid,
+                    &reason_string,
+                    outbox,
+                );
             }
         }
         if !self
@@ -475,7 +496,9 @@ impl Session {
     ) -> Output<'static> {
         match self.check_disconnect(disconnect, context.limits) {
             Ok(seconds) => self.session_expiry_s = seconds,
-            Err(detail) => return self.close_with_error(ReasonCode::ProtocolError, detail, outbox),
+            Err(reason_string) => {
+                return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
+            }
         }
         if disconnect.reason == ReasonCode::Success {
             self.will = None;
@@ -526,8 +549,8 @@ impl Session {
             || self.auth_method.is_none()
             || auth.method != self.auth_method.as_deref()
         {
-            let detail = "unexpected AUTH or mismatched authentication method";
-            return self.close_with_error(ReasonCode::ProtocolError, detail, outbox);
+            let reason_string = "unexpected AUTH or mismatched authentication method";
+            return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
         }
         Output::Authenticate(auth)
     }

@@ -37,7 +37,8 @@ struct Qos2Entry {
     /// Whether the PUBLISH arrived on the current connection and so counts against the Receive
     /// Maximum.
     uses_quota: bool,
-    /// Reserved for the PUBREC while this connection awaits the publish result.
+    /// The PUBREC's place in the order of acks, reserved while this connection awaits the publish
+    /// result.
     slot: Option<AckSlot>,
 }
 
@@ -51,8 +52,8 @@ pub(super) enum Qos2State {
     /// Current subscribers received the message, but storing it failed. The client has not been
     /// told and will retransmit it.
     DeliveredNotStored,
-    /// Restored from a checkpoint: another node delivered the message, and the client may or may
-    /// not have received the PUBREC.
+    /// Restored from a checkpoint (the session's state as stored in the cluster): another node
+    /// delivered the message, and the client may or may not have received the PUBREC.
     Restored,
 }
 

@@ -97,8 +97,8 @@ impl Inflight {
     /// `free_id_count` to avoid scanning all entries on every allocation.
     fn distance_to_used_id(&self) -> u16 {
         let ids = self.entries.iter().map(|entry| entry.packet_id);
-        let distances = ids.filter(|id| id.is_sequential());
-        let distances = distances.map(|id| self.next_id.distance(id));
+        let sequential_ids = ids.filter(|id| id.is_sequential());
+        let distances = sequential_ids.map(|id| self.next_id.distance(id));
         distances.min().unwrap_or(PacketId::SEQUENTIAL_COUNT)
     }
 

@@ -1,5 +1,5 @@
 //! Tracks a persistent session's progress through the replicated message log, and computes the
-//! cursors for its checkpoints.
+//! cursors (its position in each shard of the log) for its checkpoints.
 //!
 //! Checkpoints are committed to the cluster so that the session can resume on another node. That
 //! node resends unacknowledged messages under the same packet IDs, which are derived from their

@@ -82,12 +82,14 @@ pub struct Session {
     /// Limits of the current connection, or of the last one while detached.
     negotiated: NegotiatedLimits,
     phase: Phase,
-    /// Incremented on every reconnect, to recognise ack tokens from earlier connections.
+    /// Incremented on every reconnect, to recognise publish results that belong to an earlier
+    /// connection.
     connection_seq: u32,
     session_expiry_s: u32,
     timers: Timers,
     /// QoS 1 publishes whose PUBACK has not been sent.
     unacked_qos1: u16,
+    /// The inbound publishes whose PUBACK or PUBREC has not been sent, in order of arrival.
     acks: AckWindow,
     /// Whether the session is stored in the cluster.
     is_persistent: bool,
@@ -161,7 +163,7 @@ impl Session {
         assert_eq!(self.phase, Phase::Detached, "session is still connected");
         assert!(
             !params.clean_start,
-            "cannot resume: the client wants a new session"
+            "cannot resume a session with Clean Start set"
         );
         let due_will = match self.timers.is_due(Timer::WillDelay, now) {
             true => self.take_will(now),
@@ -225,7 +227,8 @@ impl Session {
         !self.acks.is_empty()
     }
 
-    /// Starts a checkpoint. Returns its sequence number and the cursors to commit to the cluster.
+    /// Starts a checkpoint. Returns its sequence number and the cursors (the session's position in
+    /// each shard) to commit to the cluster.
     ///
     /// `end_offsets` holds, for each shard of the message log, the offset up to which all matching
     /// messages have been passed to this session.
@@ -311,8 +314,8 @@ impl Session {
                 self.on_delivered_not_stored(token, reason, outbox)
             }
             Input::CheckpointCommitted(seq) => self.on_checkpoint_committed(context, seq, outbox),
-            // Always report success, even for an unknown ID: another node may have released it and
-            // failed before sending the PUBCOMP.
+            // Always report success, even for an unknown ID: another node may have handled the
+            // PUBREL and failed before sending the PUBCOMP.
             Input::ReleaseCommitted(token) => self.send_pubcomp(token, ReasonCode::Success, outbox),
             Input::Writable => self.flush(context, outbox),
             Input::Activity => {

@@ -15,7 +15,7 @@ pub(super) const PROTOCOL_MAX_PACKET_BYTES: u32 =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NegotiatedLimits {
     pub version: Version,
-    /// Subscriptions made on this connection are No Local and Retain As Published.
+    /// The client is another broker. Its subscriptions are No Local and Retain As Published.
     pub is_bridge: bool,
     /// Maximum number of unacknowledged QoS 1 and 2 messages sent to the client.
     pub send_quota: NonZeroU16,

@@ -7,8 +7,13 @@
 //!            `--> queued --> sent once the outbox has room and the send quota allows
 //! ```
 //!
-//! Persistent sessions receive messages from the cluster's replicated message log. When the queue
-//! is full, such a message is *deferred* instead of dropped: it is read from the log again later.
+//! The *outbox* is the connection's output buffer. A queued message is *reliable* if it has QoS 1
+//! or 2 or comes from the message log; only unreliable ones are evicted to make room.
+//!
+//! Persistent sessions receive messages from the cluster's replicated message log, and commit their
+//! progress in *checkpoints*. When the queue is full, such a message is *deferred* instead of
+//! dropped: it is read from the log again later. If it is for a shared subscription, it carries a
+//! *lease*, a guard that causes redelivery to the group when it is dropped without being acked.
 
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;

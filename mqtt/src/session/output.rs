@@ -1,5 +1,8 @@
 //! The interface between a session and the broker: the events that the session handles ([`Input`])
 //! and the actions that it requests ([`Output`]).
+//!
+//! Some apply only to persistent sessions, which read their messages from the cluster's replicated
+//! message log and commit their progress in checkpoints, so that any node can resume them.
 
 use std::sync::Arc;
 
@@ -33,7 +36,7 @@ pub enum Input<'a> {
     /// The response to [`Output::Release`]: the packet ID can be reused on any node, so the PUBCOMP
     /// may be sent.
     ReleaseCommitted(AckToken),
-    /// Data was written to the connection, so the outbox may have room again.
+    /// Data was written to the connection, so the outbox (its send buffer) may have room again.
     Writable,
     /// Restarts the keep-alive timer without a complete packet: part of one has arrived, or the
     /// client is consuming data while reads from it are paused.

@@ -2,7 +2,7 @@
 //! DISCONNECT.
 
 use quorate_model::retained;
-use quorate_model::session::will::Will as KeptWill;
+use quorate_model::session::will::Will as StoredWill;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::name::TopicName;
 
@@ -42,7 +42,7 @@ impl Will {
 
     /// Converts the will to the form stored in the cluster state, from which another node can
     /// publish it if this one fails.
-    pub fn to_stored(&self, session_expiry_s: u32) -> KeptWill {
+    pub fn to_stored(&self, session_expiry_s: u32) -> StoredWill {
         let message = &self.message;
         let Ok(topic) = TopicName::new(message.topic()) else {
             panic!(
@@ -50,7 +50,7 @@ impl Will {
                 message.topic()
             );
         };
-        KeptWill {
+        StoredWill {
             topic,
             message: retained::Message {
                 qos: message.meta().qos,
@@ -66,7 +66,7 @@ impl Will {
     }
 
     /// Builds the message to publish at `now` for a will stored in the cluster state.
-    pub fn message_from_stored(stored: &KeptWill, now: MonotonicTime) -> Message {
+    pub fn message_from_stored(stored: &StoredWill, now: MonotonicTime) -> Message {
         let expires = stored.expiry_s.map(|seconds| now.plus_seconds(seconds));
         let meta = MessageMeta {
             qos: stored.message.qos,

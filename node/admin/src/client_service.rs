@@ -1,4 +1,5 @@
-//! The part of the admin API that concerns MQTT clients, persistent sessions, routes and bans.
+//! The part of the admin API that concerns MQTT clients, persistent sessions, routes and bans. A
+//! route is a topic filter and a node that has subscribers for it.
 //!
 //! These operations are cluster-wide: any node can serve them, whichever node a client is connected
 //! to.

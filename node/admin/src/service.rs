@@ -1,4 +1,6 @@
 //! The trait that a node implements to back the admin API.
+//!
+//! A core is a node that runs Raft, and discovery is how a node finds the addresses of cores.
 
 use futures::future::BoxFuture;
 

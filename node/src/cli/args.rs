@@ -1,5 +1,8 @@
 //! The clap definition of the `quorate` command line. Doc comments on commands and arguments are
 //! the `--help` text.
+//!
+//! Nodes are cores (Raft members that store the cluster state), replicants (which replicate that
+//! state and serve MQTT clients), or both.
 
 use std::path::PathBuf;
 

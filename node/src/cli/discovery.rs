@@ -1,4 +1,5 @@
-//! `quorate cluster discovery`: shows, enables or disables a node's discovery of core addresses.
+//! `quorate cluster discovery`: shows, enables or disables a node's search for the addresses of the
+//! cluster's cores (its Raft members).
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::DiscoveryStatus;

@@ -1,5 +1,5 @@
 //! CLI commands that change the cluster: `node init`, `node join`, `node leave`, `cluster
-//! force-leave` and `cluster rotate-ca`.
+//! force-leave` and `cluster rotate-ca`. A node joins through an existing core (Raft member).
 
 use std::io::{self, Read};
 

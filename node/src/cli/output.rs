@@ -54,8 +54,9 @@ impl Output {
     }
 
     pub(crate) fn json(&self, value: &impl Serialize) -> Result<(), Failure> {
-        let text = serde_json::to_string_pretty(value)
-            .map_err(|error| Failure::internal(format!("can't write as JSON: {error}")))?;
+        let text = serde_json::to_string_pretty(value).map_err(|error| {
+            Failure::internal(format!("cannot serialise the output as JSON: {error}"))
+        })?;
         self.line(&text)
     }
 

@@ -1,4 +1,7 @@
 //! `quorate session`: lists, shows and deletes persistent sessions through the admin API.
+//!
+//! Persistent sessions read from a shared message log. A session's lag is how far it is behind the
+//! end of that log; its backlog is the unread messages that match its subscriptions.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::PersistentSessionInfo;
@@ -46,6 +49,7 @@ pub(super) async fn run(
             "delete its members' sessions, or have them unsubscribe",
         )),
         SessionCommand::Drop { id } => {
+            // Kicking a client also deletes its session.
             client.kick_client(&id).await?;
             output.line(&format!("deleted the session of {}", one_line(&id)))
         }

@@ -1,5 +1,5 @@
 //! `quorate cluster status`: renders the cluster summary, the node table and the state of the
-//! responding node.
+//! responding node. The quorum counts only cores, the nodes that are Raft members.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{ClusterStatus, NodeState, NodeStatus, Phase};

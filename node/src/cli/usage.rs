@@ -50,6 +50,7 @@ fn error_summary(error: &clap::Error) -> String {
 }
 
 fn hint(error: &clap::Error, args: &[String]) -> Option<String> {
+    // Best suggestions first. A similarity of 1.0 is an exact match.
     let suggestion = misplaced_subcommand(error, 1.0)
         .or_else(|| nearest_command(error, args))
         .or_else(|| clap_suggestion(error))
@@ -87,9 +88,9 @@ fn nearest_command(error: &clap::Error, args: &[String]) -> Option<String> {
     };
     let typed = format!("quorate {first} {second}");
     let similarity = |path: &str| {
-        let (path, typed) = (path.split(' '), typed.split(' '));
+        let (path, typed_words) = (path.split(' '), typed.split(' '));
         let similarities = path
-            .zip(typed)
+            .zip(typed_words)
             .map(|(word, typed_word)| strsim::jaro_winkler(word, typed_word));
         similarities.fold(1.0, f64::min)
     };

@@ -1,4 +1,5 @@
-//! Joins the running cores of `quorate dev` into one cluster, and waits for the replicants.
+//! Joins the running cores (Raft members) of `quorate dev` into one cluster, and waits for the
+//! replicants (the nodes that serve MQTT clients), which join by themselves.
 //!
 //! The seed is the first core that is already in a cluster: core1, unless it has left. Every core
 //! outside that cluster joins it in turn, with a token created on the seed.
@@ -27,20 +28,20 @@ pub(super) async fn form_cluster(
     nodes: &mut [NodeProcess],
     output: &Output,
 ) -> Result<(), Failure> {
-    let mut clusters = Vec::new();
+    let mut cluster_ids = Vec::new();
     for index in 0..nodes.len() {
         let status = wait_until_stable(nodes, index, output).await?;
         let is_member = status.this_node.phase == Phase::Member;
-        clusters.push(status.cluster_id.filter(|_| is_member));
+        cluster_ids.push(status.cluster_id.filter(|_| is_member));
     }
-    let Some(seed) = clusters.iter().position(Option::is_some) else {
+    let Some(seed) = cluster_ids.iter().position(Option::is_some) else {
         let error = "no node is in a cluster for the others to join";
         return Err(Problem::new(Code::Unavailable, error)
             .with_hint("if all nodes have left the cluster, start again with a different --dir")
             .into());
     };
     for index in 0..nodes.len() {
-        if clusters[index] != clusters[seed] {
+        if cluster_ids[index] != cluster_ids[seed] {
             join(nodes, index, seed, output).await?;
         }
     }
@@ -48,7 +49,7 @@ pub(super) async fn form_cluster(
 }
 
 /// Waits until all of `nodes[first_replicant..]` are ready to serve clients.
-pub(super) async fn wait_ready(
+pub(super) async fn wait_for_replicants(
     nodes: &mut [NodeProcess],
     first_replicant: usize,
     output: &Output,

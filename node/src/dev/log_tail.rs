@@ -16,11 +16,11 @@ pub(super) struct LogTail {
     /// Bytes read after the last newline.
     partial_line: Vec<u8>,
     /// The most recent lines, oldest first.
-    recent_lines: Vec<String>,
+    last_lines: Vec<String>,
 }
 
 /// Number of recent lines kept, to be shown if the node dies.
-const MAX_RECENT_LINES: usize = 12;
+const MAX_LAST_LINES: usize = 12;
 
 impl LogTail {
     /// Starts at the end of the file, skipping the output of earlier runs.
@@ -31,7 +31,7 @@ impl LogTail {
             path: path.to_owned(),
             file,
             partial_line: Vec::new(),
-            recent_lines: Vec::new(),
+            last_lines: Vec::new(),
         })
     }
 
@@ -39,7 +39,7 @@ impl LogTail {
         &self.path
     }
 
-    /// Returns the complete lines written since the last call, and adds them to the recent lines.
+    /// Returns the complete lines written since the last call, and adds them to `last_lines`.
     pub(super) fn read(&mut self) -> io::Result<Vec<String>> {
         (&self.file)
             .take(MAX_READ_BYTES)
@@ -51,14 +51,14 @@ impl LogTail {
         let complete_lines = std::mem::replace(&mut self.partial_line, rest);
         let text = String::from_utf8_lossy(&complete_lines);
         let lines: Vec<String> = text.lines().map(str::to_owned).collect();
-        self.recent_lines.extend(lines.iter().cloned());
-        let excess = self.recent_lines.len().saturating_sub(MAX_RECENT_LINES);
-        self.recent_lines.drain(..excess);
+        self.last_lines.extend(lines.iter().cloned());
+        let excess = self.last_lines.len().saturating_sub(MAX_LAST_LINES);
+        self.last_lines.drain(..excess);
         Ok(lines)
     }
 
     pub(super) fn last_lines(&self) -> &[String] {
-        &self.recent_lines
+        &self.last_lines
     }
 }
 
@@ -87,11 +87,11 @@ mod tests {
         write!(file, "o\nthree\n").unwrap();
         assert_eq!(tail.read().unwrap(), ["two", "three"]);
         assert_eq!(tail.last_lines(), ["one", "two", "three"]);
-        for number in 0..MAX_RECENT_LINES {
+        for number in 0..MAX_LAST_LINES {
             writeln!(file, "{number}").unwrap();
         }
         tail.read().unwrap();
-        assert_eq!(tail.last_lines().len(), MAX_RECENT_LINES);
+        assert_eq!(tail.last_lines().len(), MAX_LAST_LINES);
         assert_eq!(tail.last_lines()[0], "0");
     }
 

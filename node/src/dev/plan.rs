@@ -1,4 +1,5 @@
-//! The names and ports of a `quorate dev` cluster's nodes.
+//! The names and ports of a `quorate dev` cluster's nodes: cores (Raft members) and replicants
+//! (which serve MQTT clients).
 //!
 //! They are chosen once and saved in the cluster directory, so that restarted nodes keep their
 //! addresses. A saved cluster can grow but not shrink.

@@ -26,6 +26,7 @@ const INHERITED_ENV_VAR: &str = "QUORATE_LOG__LEVEL";
 
 #[derive(Debug)]
 pub(super) struct NodeProcess {
+    /// The node's name and ports.
     pub(super) plan: PlannedNode,
     pub(super) dir: PathBuf,
     pub(super) pid: u32,

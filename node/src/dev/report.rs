@@ -100,6 +100,7 @@ mod tests {
 
     #[test]
     fn exit_status_maps_to_error_code() {
+        // A raw wait status holds the exit code in its second byte; 9 means killed by SIGKILL.
         for (wait_status, expected) in [
             (78 << 8, Code::Configuration),
             (69 << 8, Code::Unavailable),

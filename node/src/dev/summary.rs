@@ -19,6 +19,7 @@ pub(super) fn show(nodes: &[NodeProcess], output: &Output) -> Result<(), Failure
     output.line("\nPress Ctrl-C to stop the cluster.")
 }
 
+/// In a `quorate dev` cluster, replicants serve MQTT and cores (the Raft members) do not.
 const fn is_replicant(node: &NodeProcess) -> bool {
     node.plan.mqtt_port.is_some()
 }

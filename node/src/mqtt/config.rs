@@ -109,7 +109,7 @@ const fn shared_strategy(strategy: quorate_conf::SharedStrategy) -> SharedStrate
         quorate_conf::SharedStrategy::RoundRobin => SharedStrategy::RoundRobin,
         quorate_conf::SharedStrategy::Sticky => SharedStrategy::Sticky,
         quorate_conf::SharedStrategy::Local => SharedStrategy::Local,
-        quorate_conf::SharedStrategy::HashClientid => SharedStrategy::HashClientId,
+        quorate_conf::SharedStrategy::HashClientId => SharedStrategy::HashClientId,
         quorate_conf::SharedStrategy::HashTopic => SharedStrategy::HashTopic,
     }
 }

@@ -1,4 +1,5 @@
-//! Runs the node's MQTT broker: starts it once the node holds a lease, and drains it on shutdown.
+//! Runs the node's MQTT broker: starts it once the node holds a lease (the cluster's time-limited
+//! permission to serve clients), and drains it on shutdown.
 //!
 //! `config` translates the node's configuration, `file_reload` reloads certificates and users, and
 //! `broker_metrics` exposes the broker's counters to the admin API.
@@ -46,6 +47,8 @@ pub(crate) async fn serve(
     }
     let broker_config = config::broker_config(&config, hash_seed()?);
     let visibility_wait = config.subscribe.visibility_wait.get();
+    // The broker changes the cluster state through the control plane, which queues proposals for
+    // the `proposer` task to submit.
     let (control_plane, proposer) = ClusterControlPlane::new(cluster, visibility_wait);
     let mut proposer = tokio::spawn(proposer);
     let broker = Broker::start_with_peers(broker_config, control_plane, peers);

@@ -1,4 +1,5 @@
-//! Tests rotating the cluster's built-in certificate authority (CA) while one core is down.
+//! Tests rotating the cluster's built-in certificate authority (CA) while one core (Raft member) is
+//! down. The original CA has serial number 1, and its replacement 2.
 
 use std::net::Ipv4Addr;
 
@@ -99,6 +100,7 @@ fn rotation_waits_for_a_core_that_is_down() {
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.wait_healthy();
     assert_eq!(issuer_serials(&cluster), [2, 2, 2]);
+    // A join token is tied to the CA, so one created before the rotation no longer works.
     let node = Node::start_standalone(base_dir.path(), "core4");
     let output = node.join(&cluster.nodes[0].core_address(), &old_token);
     let error = ["does not belong to the cluster that the token names"];

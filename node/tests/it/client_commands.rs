@@ -1,5 +1,5 @@
 //! Tests the output and admin API calls of `quorate client`, `session`, `route` and `ban`, using a
-//! scripted node instead of a real cluster.
+//! fake node that returns canned responses and records each call as a string.
 
 use quorate_admin::api::ClientPage;
 

@@ -1,5 +1,8 @@
-//! Fault tests for a cluster of real core processes under a continuous write load: no acknowledged
-//! write may be lost when nodes crash, pause, restart, join, leave or lose their disk.
+//! Fault tests for a cluster of real core (Raft member) processes under a continuous write load: no
+//! acknowledged write may be lost when nodes crash, pause, restart, join, leave or lose their disk.
+//!
+//! A background `Writer` creates and revokes join tokens, and records the acknowledged writes in
+//! its `ledger`. A node's incarnation is a counter that increases each time it restarts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,7 +89,8 @@ fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
     // Every restart begins a new incarnation, however the previous one ended.
     let incarnations = latest_incarnations(&check_history(cluster));
     for (name, restart_count) in restarts {
-        // The founder has no "is up" event for its first incarnation, so default to 1.
+        // The node that created the cluster has no "is up" event for its first incarnation, so
+        // default to 1.
         let before = incarnations_before.get(&name).copied().unwrap_or(1);
         let expected = before + restart_count;
         assert_eq!(

@@ -1,5 +1,7 @@
 //! Tests the output, exit codes and admin API calls of `quorate cluster`, `node` and `token`, using
-//! a scripted node instead of a real cluster.
+//! a fake node that returns scripted responses and records each call as a string.
+//!
+//! The token secret in these tests is `hush`. Exit code 75 means "try again" (`EX_TEMPFAIL`).
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
@@ -175,8 +177,11 @@ async fn join_cancelled_by_a_leave_fails() {
     let server = ScriptedServer::start().await;
     let mut cancellation = finished_operation("join cancelled", None);
     cancellation.kind = OperationKind::Leave;
-    server.node.script.lock().unwrap().operations =
-        [running_operation("asking", None), cancellation].into();
+    server.node.script.lock().unwrap().operations = [
+        running_operation("requesting admission", None),
+        cancellation,
+    ]
+    .into();
     let args = ["node", "join", "--core", "core1@127.0.0.1"];
     let output = server.run(&args).await;
     assert_eq!(output.code, 75, "{output:?}");

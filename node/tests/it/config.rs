@@ -1,5 +1,5 @@
 //! Tests the `quorate config` subcommands (`check`, `show`, `example` and `user`) by running the
-//! binary.
+//! binary. Exit code 64 is a usage error, and 78 a configuration error.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,8 @@
-//! A core that has lost acknowledged data refuses to start, and following the advice in its error
-//! message restores the cluster.
+//! Tests that a core (Raft member) that has lost acknowledged data refuses to start, and that
+//! following the advice in its error message restores the cluster.
+//!
+//! `TwoTierCluster::start` takes the number of cores, then of replicants (the nodes that serve MQTT
+//! clients).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -74,7 +77,7 @@ fn single_core_refuses_to_start_after_a_flipped_byte() {
 fn deleted_or_emptied_store_is_not_recreated() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut core = Node::start_standalone(base_dir.path(), "core1");
-    wait_until("the identity records the cluster as formed", || {
+    wait_until("the node has formed its cluster", || {
         let log = core.full_log();
         log.contains("formed a cluster").then_some(()).ok_or(log)
     });

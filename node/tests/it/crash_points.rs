@@ -1,7 +1,8 @@
 //! Crashes a node at each step of a join or leave and restarts it. The membership change must
 //! either complete or not happen at all.
 //!
-//! Crash points are named after the variants of `quorate_core::FaultPoint`.
+//! Crash points are named after the variants of `quorate_core::FaultPoint`. The admitting core is
+//! the existing cluster member that handles the join request.
 
 use quorate_admin::api::{NodeState, Phase};
 
@@ -119,66 +120,66 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
 }
 
 #[test]
-fn joiner_crashes_at_join_intended() {
+fn joiner_crashes_after_persisting_its_intent() {
     join_with_crash(true, "JoinIntended");
 }
 
 #[test]
-fn joiner_crashes_at_join_admitted() {
+fn joiner_crashes_after_admission() {
     join_with_crash(true, "JoinAdmitted");
 }
 
 #[test]
-fn joiner_crashes_at_join_store_made() {
+fn joiner_crashes_after_creating_its_store() {
     join_with_crash(true, "JoinStoreMade");
 }
 
 #[test]
-fn joiner_crashes_at_join_switched() {
+fn joiner_crashes_after_persisting_its_new_identity() {
     join_with_crash(true, "JoinSwitched");
 }
 
 #[test]
-fn joiner_crashes_at_join_announced() {
+fn joiner_crashes_after_being_marked_up() {
     join_with_crash(true, "JoinAnnounced");
 }
 
 #[test]
-fn joiner_crashes_at_join_voting() {
+fn joiner_crashes_after_becoming_a_voter() {
     join_with_crash(true, "JoinVoting");
 }
 
 #[test]
-fn admitting_core_crashes_at_admit_proposing() {
+fn admitting_core_crashes_before_proposing_admission() {
     join_with_crash(false, "AdmitProposing");
 }
 
 #[test]
-fn admitting_core_crashes_at_admit_committed() {
+fn admitting_core_crashes_after_committing_admission() {
     join_with_crash(false, "AdmitCommitted");
 }
 
 #[test]
-fn admitting_core_crashes_at_raft_membership_changed() {
+fn admitting_core_crashes_after_changing_raft_membership() {
     join_with_crash(false, "RaftMembershipChanged");
 }
 
 #[test]
-fn leaving_leader_crashes_at_leave_handed_over() {
+fn leaving_leader_crashes_after_transferring_leadership() {
     leave_with_crash(true, "LeaveHandedOver");
 }
 
 #[test]
-fn leaving_leader_crashes_at_leave_removed() {
+fn leaving_leader_crashes_after_its_removal() {
     leave_with_crash(true, "LeaveRemoved");
 }
 
 #[test]
-fn leader_of_leaving_follower_crashes_at_leave_marked() {
+fn leader_crashes_after_marking_follower_as_leaving() {
     leave_with_crash(false, "LeaveMarked");
 }
 
 #[test]
-fn leader_of_leaving_follower_crashes_at_raft_membership_changed() {
+fn leader_crashes_after_changing_raft_membership_for_a_leave() {
     leave_with_crash(false, "RaftMembershipChanged");
 }

@@ -32,13 +32,13 @@ fn list_recursively(root: &Path) -> Vec<PathBuf> {
 fn created_files_are_accessible_only_to_the_owner() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut node = Node::new(base_dir.path(), "core1");
-    node.dir = base_dir.path().join("made/on/the way");
+    node.dir = base_dir.path().join("created/nested/data dir");
     node.start();
     node.wait_until_member();
     node.create_core_token();
     // Stop the node first, so that files do not appear or disappear during the listing.
     node.terminate();
-    let files = list_recursively(&base_dir.path().join("made"));
+    let files = list_recursively(&base_dir.path().join("created"));
     let count_matching = |name: &str| {
         let paths = files.iter().map(|file| file.display().to_string());
         paths.filter(|file| file.contains(name)).count()

@@ -1,5 +1,8 @@
 //! Tests `quorate dev`, which starts a local cluster with one command and must leave no processes
-//! or temporary files behind.
+//! or temporary files behind. The cluster has cores (Raft members) and replicants (which serve
+//! MQTT).
+//!
+//! Exit codes follow `sysexits.h`: 64 usage, 69 unavailable, 75 try again, 78 configuration.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -348,6 +351,7 @@ fn dev_fails_if_a_node_cannot_start() {
     );
     drop(occupied_socket);
 
+    // Corrupt the identity file, so that the node itself fails to start.
     std::fs::write(base_dir.path().join("core2/identity"), "nobody").unwrap();
     let output = run(&["dev", "--dir", &dir]);
     let expected_error = "error: core2@127.0.0.1 did not start: could not read ";

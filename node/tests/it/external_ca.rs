@@ -160,8 +160,10 @@ fn invalid_certificate_files_prevent_start() {
     ca.issue("core1", CORE1_URI);
     ca.issue("core2", "quorate://pki/core/core2@127.0.0.1");
     ca.issue("replicant", "quorate://pki/replicant/core1@127.0.0.1");
+    // `boss` is not a valid role.
     ca.issue("boss", "quorate://pki/boss/core1@127.0.0.1");
     ca.issue("web", "https://core1.example.org");
+    // Valid for server authentication only; nodes also need client authentication.
     ca.issue_with("server", CORE1_URI, |params| {
         params.extended_key_usages.truncate(1);
     });
@@ -285,8 +287,8 @@ fn world_readable_key_causes_a_warning() {
     assert!(log.contains("hint: chmod 600 "), "{log}");
 }
 
-/// A node with no certificate files, or with files from another CA, is refused before its state or
-/// the cluster's changes.
+/// A node with no certificate files, or with files from another CA, is refused, and neither it nor
+/// the cluster is changed.
 #[test]
 fn join_requires_mutually_trusted_certificates() {
     let base_dir = tempfile::tempdir().unwrap();
@@ -329,6 +331,7 @@ fn join_requires_mutually_trusted_certificates() {
     }
 
     assert!(node.terminate().success());
+    // With a certificate from the cluster's CA, the join succeeds.
     ca.issue("core2", &format!("quorate://pki/core/{}", node.name));
     node.settings.truncate(1);
     node.settings.extend(ca.settings("core2", "core2"));
@@ -348,7 +351,7 @@ fn join_requires_mutually_trusted_certificates() {
 fn root_or_intermediate_ca_can_be_the_trust_anchor() {
     let base_dir = tempfile::tempdir().unwrap();
     let root_ca = TestCa::new_root(base_dir.path().join("root"));
-    let intermediate_ca = root_ca.new_intermediate(base_dir.path().join("below"));
+    let intermediate_ca = root_ca.new_intermediate(base_dir.path().join("intermediate"));
     let mut target = intermediate_ca.new_node(base_dir.path(), "core1");
     let intermediate_pem = fs::read_to_string(intermediate_ca.file("ca", "pem")).unwrap();
     let leaf_pem = fs::read_to_string(intermediate_ca.file("core1", "pem")).unwrap();

@@ -86,7 +86,8 @@ fn start_single_node(base_dir: &Path) -> (Node, u16) {
 fn node_is_not_ready_while_shutting_down() {
     let base_dir = tempfile::tempdir().unwrap();
     let (mut node, port) = start_single_node(base_dir.path());
-    let mut stalled_subscriber = connect_client(port, "reads nothing");
+    let mut stalled_subscriber = connect_client(port, "stalled-subscriber");
+    // SUBSCRIBE to topic `t` with QoS 0.
     stalled_subscriber
         .write_all(b"\x82\x06\x00\x01\x00\x01t\x00")
         .unwrap();
@@ -129,6 +130,7 @@ fn metrics_reflect_client_activity() {
     let publish = b"\x31\x05\x00\x01tHi";
     client.write_all(subscribe).unwrap();
     client.write_all(publish).unwrap();
+    // A SUBACK of 5 bytes, then a PUBLISH of 7.
     let mut responses = [0; 5 + 7];
     client.read_exact(&mut responses).unwrap();
     assert_eq!(responses[..5], *b"\x90\x03\x00\x01\x00");

@@ -1,5 +1,8 @@
 //! Checks, on real node processes, that a client's packets take effect in the order in which it
 //! sent them.
+//!
+//! `TwoTierCluster::start` takes the number of cores (Raft members), then of replicants (the nodes
+//! that serve MQTT clients). `address(n)` is the MQTT address of replicant `n`.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,8 @@
 //! Tests the error message, hint and exit code of each start, join or leave that a real node must
 //! refuse, and that a refused command leaves the membership unchanged.
+//!
+//! A core is a Raft member; a replicant is not, and cannot admit nodes. A standalone node is the
+//! only member of its own cluster.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::time::Duration;
@@ -290,6 +293,7 @@ fn join_deletes_existing_data_only_with_wipe() {
     let base_dir = temp_dir();
     let target = Node::start_standalone(base_dir.path(), "core1");
     let node = Node::start_standalone(base_dir.path(), "core2");
+    // Any write gives the node data of its own.
     node.create_token(TokenRole::Replicant, 600);
     let token = target.create_core_token();
     let output = node.join(&target.core_address(), &token);

@@ -1,6 +1,6 @@
 //! Attacks the leader's cluster (UDP) port from unauthenticated clients. During each attack the
-//! cluster must keep committing writes and admitting cores, and the leader's memory and log must
-//! stay bounded.
+//! cluster must keep committing writes and admitting new cores (Raft members), and the leader's
+//! memory and log must stay bounded.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -180,6 +180,7 @@ fn withstands_idle_connections() {
 fn withstands_four_gigabyte_frame() {
     let _cpu = exclusive_cpu_if_full();
     let fixture = AttackFixture::start();
+    // A valid 8-byte stream preface, then a frame header that declares a length of `u32::MAX`.
     let frame = b"QRST\x01\x01\0\0\xff\xff\xff\xff\x01\0\0\0\0\0\0\0\0\0\0\0";
     let attack = fixture.runtime.block_on(async {
         let client = RawQuicClient::anonymous(&[ADMISSION_ALPN]);

@@ -1,5 +1,5 @@
-//! Tests the CLI without a running node: usage errors, help, shell completions and connection
-//! errors.
+//! Tests the CLI without a running node: usage errors (exit code 64), help, shell completions and
+//! connection errors (exit code 69).
 
 use crate::common::{CommandOutput, nonexistent_path, quorate, run, run_to_exit};
 

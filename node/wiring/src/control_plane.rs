@@ -1,5 +1,8 @@
 //! Implements the broker's callback-based `ControlPlane` trait on top of the async cluster API.
-//! Proposals are batched and committed in the order they were submitted.
+//!
+//! The broker uses it to propose changes to the cluster state, and to write and read the shards of
+//! the message log, which stores messages for persistent sessions. Proposals are batched and
+//! committed in the order they were submitted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -38,9 +41,11 @@ pub struct ClusterControlPlane {
     proposals: mpsc::Sender<(Vec<Command>, ProposalCallback)>,
     runtime: Handle,
     read_backoff: ShardBackoff,
+    /// Backoff for the fetches of shared subscriptions (groups).
     group_backoff: ShardBackoff,
     group_polls: Arc<Semaphore>,
-    /// How long a brief wait for other nodes to apply a revision may take.
+    /// Timeout of `VisibilityWait::Brief`: how long to wait for the other nodes to apply a revision
+    /// (a Raft log index).
     visibility_wait: Duration,
 }
 
@@ -50,6 +55,7 @@ pub struct ClusterControlPlane {
 struct ShardBackoff(Arc<Mutex<BTreeMap<u8, Backoff>>>);
 
 impl ShardBackoff {
+    /// Resets the shard's backoff after a success, and sleeps for its next delay after a failure.
     async fn pace(&self, shard: u8, succeeded: bool) {
         let delay = {
             let mut shards = self.0.lock().unwrap_or_else(PoisonError::into_inner);

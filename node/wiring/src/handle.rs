@@ -1,5 +1,6 @@
 //! `ClusterHandle`: one interface to this node's cluster role, so that callers need not distinguish
-//! cores from replicants.
+//! cores (Raft members) from replicants (nodes that replicate the cluster state from a core, their
+//! *upstream*).
 
 use futures::future::join_all;
 use quorate_broker::{Committed, Unavailable};
@@ -31,7 +32,8 @@ impl ClusterHandle {
     }
 
     /// Commits the commands in order and waits until this node has applied them, retrying without a
-    /// time limit. Fails if the node's incarnation has ended or has not started.
+    /// time limit. Fails if the node has not joined the cluster yet, or if its incarnation ends
+    /// because it stops or loses its lease.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, Unavailable> {
         match self {
             Self::Core(node) => {
@@ -87,7 +89,8 @@ impl ClusterHandle {
         }
     }
 
-    /// Calls `read` with the cluster view, unless the node has none yet.
+    /// Calls `read` with the cluster view (the part of the cluster state that every node holds),
+    /// unless the node has none yet.
     pub fn view(&self, read: impl FnOnce(&ClusterView)) {
         match self {
             Self::Core(node) => {
@@ -138,9 +141,9 @@ impl ClusterHandle {
         cores
     }
 
-    /// Whether this fenced node's clients would be better served elsewhere: another node is ready,
-    /// or no majority of the probed nodes responds. Cores that serve no clients are not probed,
-    /// because losing them affects all nodes equally.
+    /// For a node that has lost its lease, whether its clients would be better served elsewhere:
+    /// another node is ready, or no majority of the probed nodes responds. Cores that serve no
+    /// clients are not probed, because losing them affects all nodes equally.
     pub async fn is_isolated(&self) -> bool {
         let mut others = Vec::new();
         self.view(|view| {
@@ -168,6 +171,7 @@ impl ClusterHandle {
                 reached += 1;
             }
         }
+        // This node counts as both probed and reached.
         (reached + 1) * 2 <= others.len() + 1
     }
 

@@ -1,4 +1,5 @@
-//! Connects a node's MQTT broker to its cluster role, core or replicant.
+//! Connects a node's MQTT broker to its cluster role: core (a Raft member) or replicant (a node
+//! that replicates the cluster state from a core).
 //!
 //! ```text
 //! broker ──> ClusterControlPlane ──> ClusterHandle (core or replicant) ──> cluster
@@ -6,7 +7,9 @@
 //!    `─── Peers <─── BrokerObserver, fencing <────────────────────────────────'
 //! ```
 //!
-//! The server binary and the simulator share this wiring.
+//! `Peers` is the broker's handle for cluster events. Fencing stops the broker from acknowledging
+//! anything while the node has no valid lease. The server binary and the simulator share this
+//! wiring.
 //!
 //! - `control_plane`: carries the broker's requests to the cluster.
 //! - `handle`: one interface over both roles.

@@ -1,5 +1,10 @@
-//! Passes cluster events to this node's broker: member changes, bans and notices such as takeovers.
-//! Also fences the broker, so that it acknowledges nothing while the node has no valid lease.
+//! Passes cluster events to this node's broker, through its `Peers` handle: member changes, bans
+//! and notices such as takeovers. Also fences the broker, so that it acknowledges nothing while the
+//! node has no valid lease.
+//!
+//! Cores (Raft members) report events as an `ApplyObserver`, and replicants (the other nodes) as a
+//! `ViewObserver`. In a *resync*, the broker registers its clients and routes with the cluster
+//! again.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -28,7 +33,7 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// again.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a fenced node checks whether other nodes are doing better.
+/// How often a fenced node checks whether it is isolated.
 const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Forwards cluster changes to the broker, on both cores and replicants.
@@ -39,7 +44,8 @@ pub struct BrokerObserver {
     pending: Mutex<Vec<BoxFuture<'static, ()>>>,
 }
 
-/// The cluster and revision of the newest state that a core has passed to its broker.
+/// The cluster and revision (Raft log index) of the newest state that a core has passed to its
+/// broker.
 #[derive(Default)]
 struct LastObserved(Option<(ClusterId, Revision)>);
 
@@ -118,7 +124,7 @@ impl ApplyObserver for BrokerObserver {
         let local_member = state
             .view()
             .local_node()
-            .and_then(|local_member| state.view().member(local_member));
+            .and_then(|node_id| state.view().member(node_id));
         if local_member.is_some_and(|local_member| local_member.roles.is_replicant()) {
             let resync = async move {
                 // The resync cannot finish without a leader, but then nothing waits for this node's
@@ -192,6 +198,7 @@ pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, g
     }
 }
 
+/// Passes the node's lease deadline to the broker, which is fenced once that has passed.
 struct Fence {
     peers: Peers,
     serve_when_isolated: bool,
@@ -221,8 +228,8 @@ impl Fence {
         }
     }
 
-    /// Also resyncs the broker, keeping it fenced meanwhile, whenever the core's sync generation
-    /// changes.
+    /// Like `run_replicant`, but also resyncs the broker, keeping it fenced meanwhile, whenever the
+    /// core's sync generation changes: after it has rejoined the cluster or installed a snapshot.
     async fn run_core(mut self, node: &CoreNode) {
         let mut synced_generation = None;
         loop {

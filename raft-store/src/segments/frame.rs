@@ -32,7 +32,8 @@ const SALT_OFFSET: usize = 24;
 const MAX_PLAUSIBLE_NUMBER: u64 = u64::MAX >> 1;
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;
 const WRITE_HEADER_BYTES: usize = 6;
-/// Set in the first byte of a write if it is a removal. The other bits identify the tree.
+/// Set in the first byte of a write if it is a removal. The other bits identify the tree
+/// (keyspace).
 const REMOVE_FLAG: u8 = 0x80;
 
 /// A buffer aligned for direct I/O.

@@ -78,9 +78,9 @@ impl SegmentEngine {
         disk::create_dir_durably(&directory.with_extension(STAGING_EXTENSION))
     }
 
-    /// Opens `count` engines in numbered subdirectories of `directory`. The first call after
-    /// [`Self::reserve_shards`] creates all of them atomically; at any other time a missing engine
-    /// is corruption.
+    /// Opens one engine for each of the `count` shards of the message log, in numbered
+    /// subdirectories of `directory`. The first call after [`Self::reserve_shards`] creates all of
+    /// them atomically; at any other time a missing engine is corruption.
     pub fn open_shards(directory: &Path, count: u8) -> Result<Vec<Self>, StoreError> {
         let names = || (0..count).map(|shard| shard.to_string());
         let staging = directory.with_extension(STAGING_EXTENSION);

@@ -1,7 +1,8 @@
 //! Startup recovery of the segment engine: replays the frames (atomic groups of writes) of all
 //! segment files in order to rebuild the index.
 //!
-//! A torn final frame is dropped. A gap, or the loss of an acknowledged frame, is corruption.
+//! A torn final frame is dropped. A gap, or the loss of an acknowledged frame, is corruption. The
+//! *watermark*, a separate file, records how many frames were acknowledged.
 
 use std::path::Path;
 
@@ -29,6 +30,7 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
     }
     let watermark = Watermark::open(directory)?;
     let mut state = State::new(SpareSegments::open(directory, options)?, watermark);
+    // The segment number and first frame number that the next file must have.
     let mut expected: Option<(u64, u64)> = None;
     for segment in files {
         let SegmentHeader {

@@ -35,6 +35,8 @@ pub(crate) struct State {
     /// The offset in the newest segment at which the pending frame will be written.
     write_offset: usize,
     spares: SpareSegments,
+    /// A separate file that records which frames were acknowledged, so that recovery can detect
+    /// their loss.
     watermark: Watermark,
 }
 
@@ -42,7 +44,7 @@ pub(crate) struct State {
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<SegmentFile>,
-    /// Number of live keys of the `Log` tree whose values are in this segment.
+    /// Number of live keys of the `Log` tree (keyspace) whose values are in this segment.
     live_log_keys: usize,
     /// Total size of the live values of the other trees in this segment.
     live_other_bytes: usize,

@@ -1,5 +1,7 @@
 //! Tests a writing child process on a failing, full or slow disk. On an error the process must stop
 //! with a message that names the file, operation and cause, and no acknowledged write may be lost.
+//!
+//! `Shim` injects the errors and delays through an `LD_PRELOAD` library.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -18,9 +20,9 @@ use crate::common::verify::verify;
 fn run_with_fault(shim: &Shim, engine_name: &str, fault: &str, delay_ms: u64) -> Acknowledged {
     let writer = WriterProcess::start_with_shim(shim, engine_name, None).wait_for_first_ack();
     std::thread::sleep(Duration::from_millis(delay_ms));
-    shim.set(fault);
+    shim.set_fault(fault);
     let acknowledged = writer.wait();
-    shim.set("none");
+    shim.set_fault("none");
     println!("{engine_name}, {fault}: {acknowledged:?}");
     acknowledged
 }
@@ -71,7 +73,7 @@ fn io_error_stops_process_without_data_loss() {
 fn io_error_at_startup_is_reported() {
     for engine_name in DISK_ENGINES {
         let shim = Shim::new();
-        shim.set("eio");
+        shim.set_fault("eio");
         let acknowledged = WriterProcess::start_with_shim(&shim, engine_name, None).wait();
         let parent = shim.data_dir();
         assert_disk_error(&acknowledged, &["fsync"], &parent, "Input/output error");
@@ -106,7 +108,7 @@ fn full_disk_stops_process_without_data_loss() {
 fn slow_sync_delays_acknowledgements() {
     for engine_name in DISK_ENGINES {
         let shim = Shim::new();
-        shim.set("slow 100");
+        shim.set_fault("slow 100");
         let start = std::time::Instant::now();
         let acknowledged = WriterProcess::start_with_shim(&shim, engine_name, Some(30)).wait();
         println!(

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_faults::LoopDisk;
 use quorate_raft_store::{Engine as _, SledEngine, Tree};
 
-use crate::common::child::{LARGE_VALUES_ENV, large_value, log_key};
+use crate::common::child::{LARGE_VALUES_ENV, large_value, large_value_key};
 use crate::common::process::{Acknowledged, WriterProcess};
 use crate::common::shim::Shim;
 use crate::common::verify::verify;
@@ -73,7 +73,7 @@ fn power_loss_preserves_sled_blobs() {
         let acknowledged = lose_power_with_env(&mut disk, &path, random.below(150), &environment);
         let engine = SledEngine::open(&path).unwrap();
         for index in 0..acknowledged.log_end {
-            let actual = engine.get(Tree::Snapshot, &log_key(index)).unwrap();
+            let actual = engine.get(Tree::Snapshot, &large_value_key(index)).unwrap();
             assert!(
                 actual == Some(large_value(index)),
                 "round {round}, value {index}"
@@ -89,7 +89,7 @@ fn power_loss_preserves_sled_blobs() {
 fn power_loss_loses_data_when_disk_ignores_syncs() {
     let disk = LoopDisk::new().unwrap();
     let shim = Shim::new();
-    shim.set("no-sync");
+    shim.set_fault("no-sync");
     let environment = shim.environment(&disk.mount_point());
     let environment = environment
         .each_ref()

@@ -326,7 +326,7 @@ async fn newer_formats_are_rejected_without_changes() {
         put(&newer, Tree::Log, log_key(1, 0), vec![1]);
         let error = open_error(newer);
         assert!(
-            matches!(&error, StoreError::NewerFormat { location: place, found: 2, supported: 1 } if place.contains(key)),
+            matches!(&error, StoreError::NewerFormat { location, found: 2, supported: 1 } if location.contains(key)),
             "{error}"
         );
         assert!(error.to_string().contains("nothing was changed"));

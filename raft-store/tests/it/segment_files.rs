@@ -1,4 +1,6 @@
 //! Tests of the segment engine's files: crash recovery, corruption detection and space reclamation.
+//!
+//! The engine appends each synced group of writes, a *frame*, to the newest of its *segment* files.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;

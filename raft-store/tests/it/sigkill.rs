@@ -1,4 +1,6 @@
 //! Tests that a writing child process that is killed at random points loses no acknowledged write.
+//!
+//! `scale::rounds(quick, full)` selects the number of rounds for a quick or a full test run.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;

@@ -345,7 +345,7 @@ async fn replaced_snapshot_stays_readable_while_referenced() {
     let last = build_snapshot(&mut store).await;
     store.close();
     // Chunks are deleted in the background; reopening finishes the deletion.
-    let crashed = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    let reopened = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
     let keys = engine
         .keys(Tree::Snapshot, &[], &[0xff; 20], usize::MAX)
         .unwrap();
@@ -354,9 +354,10 @@ async fn replaced_snapshot_stays_readable_while_referenced() {
         "only the chunks of the third snapshot should remain"
     );
     assert!(keys.len() >= last.snapshot.chunk_count());
-    crashed.close();
+    reopened.close();
 }
 
+/// The meter tracks how much log was applied since the last snapshot.
 #[tokio::test]
 async fn meter_counts_log_since_snapshot() {
     let mut store = open_store(Arc::new(MemoryEngine::new())).unwrap();
@@ -447,7 +448,7 @@ async fn undecodable_entry_fails_the_store() {
     store.close();
 }
 
-/// A machine can capture an older state, so that the log entries after it are retained.
+/// A state machine can capture an older state, so that the log entries after it are retained.
 #[tokio::test]
 async fn snapshot_may_end_before_newest_entry() {
     let engine = Arc::new(MemoryEngine::new());

@@ -30,8 +30,8 @@ impl FaultyDisk {
         &self.library
     }
 
-    /// Sets the active fault: `none`, `eio`, `eio-sync`, `enospc`, `no-sync` or `slow
-    /// MILLISECONDS`. See `shim/disk_fault.c` for their effects.
+    /// Sets the active fault. See `shim/disk_fault.c` for details. One of:
+    /// `none`, `eio`, `eio-sync`, `enospc`, `no-sync` or `slow MILLISECONDS`.
     pub fn set_fault(&self, fault: &str) -> io::Result<()> {
         // Replace the file atomically, so that the process never reads a partial write.
         let temporary = self.control_file.with_extension("new");

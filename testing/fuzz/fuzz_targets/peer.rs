@@ -1,5 +1,5 @@
-//! Fuzzes the decoding of Raft RPCs between core nodes. Every request and response must either be
-//! rejected or convert to a value that openraft accepts.
+//! Fuzzes the decoding of Raft RPCs between core nodes (the Raft members). Every request and
+//! response must either be rejected or convert to a value that openraft accepts.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -8,7 +8,7 @@ use quorate_fuzz::input_variants;
 use quorate_model::protocol::frame::Format;
 
 const REQUEST_FORMAT: Format = Format::new(*b"QPRQ", 1);
-const RESPONSE_PREFIX: Format = Format::new(*b"QPRS", 1);
+const RESPONSE_FORMAT: Format = Format::new(*b"QPRS", 1);
 /// The sender ID used in the golden files, so that they are valid seed inputs.
 const SENDER_ID: u64 = 0x1122_3344_5566_7788;
 
@@ -16,7 +16,7 @@ fuzz_target!(|bytes: &[u8]| {
     for input in input_variants(REQUEST_FORMAT, bytes) {
         let _ = fuzzing::peer_request(SENDER_ID, &input);
     }
-    for input in input_variants(RESPONSE_PREFIX, bytes) {
+    for input in input_variants(RESPONSE_FORMAT, bytes) {
         let _ = fuzzing::peer_response(&input);
     }
 });

@@ -33,11 +33,13 @@ enum Row {
         key: u8,
         record: Record,
     },
+    /// One part of a Raft log entry. Large values are split over several rows.
     Log {
         index: u8,
         part: u8,
         record: Record,
     },
+    /// One part of a chunk of the snapshot numbered `sequence`.
     Chunk {
         sequence: u8,
         chunk: u8,

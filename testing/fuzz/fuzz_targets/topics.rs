@@ -9,25 +9,25 @@ use quorate_model::topic::name::TopicName;
 
 fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
     let (filters, topics, removals) = input;
-    let mut patterns: Vec<TopicFilter> = filters
+    let mut valid_filters: Vec<TopicFilter> = filters
         .into_iter()
         .filter_map(|text| TopicFilter::new(text).ok())
         .collect();
-    patterns.sort_by(|a, b| a.pattern().cmp(b.pattern()));
-    patterns.dedup_by(|a, b| a.pattern() == b.pattern());
+    valid_filters.sort_by(|a, b| a.pattern().cmp(b.pattern()));
+    valid_filters.dedup_by(|a, b| a.pattern() == b.pattern());
 
     let mut index = FilterIndex::new(7);
-    for filter in &patterns {
+    for filter in &valid_filters {
         index.insert(filter.pattern(), filter.pattern().to_owned());
     }
     for position in removals {
-        if !patterns.is_empty() {
-            let filter = patterns.remove(usize::from(position) % patterns.len());
+        if !valid_filters.is_empty() {
+            let filter = valid_filters.remove(usize::from(position) % valid_filters.len());
             assert!(index.remove(filter.pattern()).is_some());
         }
     }
     index.validate();
-    assert_eq!(index.len(), patterns.len());
+    assert_eq!(index.len(), valid_filters.len());
 
     for topic in topics
         .into_iter()
@@ -36,7 +36,7 @@ fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
         let mut actual = Vec::new();
         index.for_each_match(topic.as_str(), |pattern| actual.push(pattern.clone()));
         actual.sort();
-        let expected: Vec<String> = patterns
+        let expected: Vec<String> = valid_filters
             .iter()
             .filter(|filter| filter.matches(&topic))
             .map(|filter| filter.pattern().to_owned())

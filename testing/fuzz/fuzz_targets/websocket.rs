@@ -14,11 +14,12 @@ use quorate_broker::websocket::reader::{Event, Reader};
 const PATH: &str = "/mqtt";
 const MAX_MESSAGE_BYTES: u64 = 512;
 /// A valid start of an upgrade request, which the fuzzer would take too long to discover.
-const REQUEST_FORMAT: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\n\
+const REQUEST_PREFIX: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\n\
     Connection: upgrade\r\nSec-WebSocket-Version: 13\r\n\
     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 const RESPONSE_PREFIX: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\
     Connection: upgrade\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n";
+/// The example nonce of RFC 6455, from which the key and accept headers above are derived.
 const NONCE: [u8; 16] = *b"the sample nonce";
 const PROXY_V1_PREFIX: &[u8] = b"PROXY TCP4 ";
 const PROXY_V2_PREFIX: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21";
@@ -41,7 +42,7 @@ enum FrameEvent {
 
 fuzz_target!(|chunked: ChunkedInput| {
     let ChunkedInput { chunk_sizes, bytes } = chunked;
-    for input in [bytes.clone(), [REQUEST_FORMAT, bytes.as_slice()].concat()] {
+    for input in [bytes.clone(), [REQUEST_PREFIX, bytes.as_slice()].concat()] {
         check_upgrade(&input, &chunk_sizes);
     }
     for input in [bytes.clone(), [RESPONSE_PREFIX, bytes.as_slice()].concat()] {

@@ -1,4 +1,5 @@
-//! Driver of the Raft scenario: executes one plan on a cluster of bare Raft cores.
+//! Driver of the simulator's Raft scenario: executes one plan (load and fault schedule) on a
+//! cluster of bare cores, which are Raft nodes without an MQTT broker.
 //!
 //! It steps the simulation, applies the faults that are active at each tick, then heals all faults
 //! and waits for the cluster to recover. A run stops at the first invariant violation.
@@ -47,7 +48,7 @@ pub struct RunOutcome {
     pub timeline: Vec<String>,
 }
 
-/// Runs `plan` to completion or to the first invariant violation.
+/// Runs `plan` to completion or to the first invariant violation. `mutant` selects a bug to inject.
 pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutcome {
     let world = Arc::new(World::new(plan.clone(), mutant, record_timeline));
     let mut cluster = Cluster::new(world.clone());
@@ -337,6 +338,7 @@ impl Cluster {
         self.nodes[id as usize - 1].clone()
     }
 
+    /// Adds a line to the timeline. Node 0 stands for the whole cluster.
     fn record_fault(&self, description: String) {
         self.observe(0, Observation::Fault { description });
     }

@@ -10,8 +10,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::runtime::{PauseGate, lock};
 
-/// Factor applied to measured CPU time. A real core process takes about three times as long per
-/// entry as a simulated one.
+/// Factor applied to measured CPU time. A real node takes about three times as long per Raft entry
+/// as a simulated one.
 const CPU_TIME_FACTOR: u32 = 4;
 
 #[derive(Debug, Default)]

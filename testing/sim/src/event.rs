@@ -1,5 +1,5 @@
-//! The events observed during a run of the Raft scenario. They form a single stream that feeds both
-//! the trace hash and the invariant checks.
+//! The events observed during a run of the simulator's Raft scenario. They form a single stream
+//! that feeds both the trace hash and the invariant checks. A revision is a Raft log index.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -22,11 +22,11 @@ pub struct Event {
 
 #[derive(Debug, Clone, Hash)]
 pub enum Observation {
-    /// A process started on the node.
+    /// A process started on the node. `incarnation` counts the node's starts.
     Started {
         incarnation: u64,
     },
-    /// The core finished starting and now takes part in Raft.
+    /// The core (the node's Raft service) finished starting and now takes part in Raft.
     Ready,
     /// The core stopped itself after a fatal error.
     Stopped {

@@ -142,9 +142,9 @@ impl fmt::Display for FaultKind {
             Self::PowerLoss(nodes) => write!(formatter, "power loss at {nodes:?}"),
             Self::Pause(nodes) => write!(formatter, "pause {nodes:?}"),
             Self::Isolate(nodes) => write!(formatter, "isolate {nodes:?} from the rest"),
-            Self::Partition(pairs) => write!(formatter, "cut between {pairs:?}"),
+            Self::Partition(pairs) => write!(formatter, "partition between {pairs:?}"),
             Self::PartitionOneWay(pairs) => {
-                write!(formatter, "cut one way, from and to: {pairs:?}")
+                write!(formatter, "one-way partition (from, to): {pairs:?}")
             }
             Self::Delay { max_ms } => write!(formatter, "delay of up to {max_ms} ms"),
             Self::Loss {
@@ -152,7 +152,7 @@ impl fmt::Display for FaultKind {
                 duplicate_permille,
             } => write!(
                 formatter,
-                "lose {loss_permille} and double {duplicate_permille} of 1000 datagrams"
+                "drop {loss_permille} and duplicate {duplicate_permille} of 1000 datagrams"
             ),
             Self::SlowDisk { node, max_ms } => {
                 write!(

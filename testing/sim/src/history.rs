@@ -1,5 +1,8 @@
-//! The history of client operations in the Raft scenario: what each client invoked, the response,
-//! and both times. Also converts it into input for the linearizability checker.
+//! The history of client operations in the simulator's Raft scenario: what each client invoked, the
+//! response, and both times. Also converts it into input for the linearizability checker.
+//!
+//! A node *claims* an MQTT client ID to become its owner, and the revision (Raft log index) of that
+//! claim is the owner's *epoch*. A node's *incarnation* increases with every restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -280,7 +283,7 @@ fn claims_step(operation: &Operation) -> Option<(u32, ClaimsStep)> {
             },
         )),
         Action::Read(Object::Client(client)) => match response {
-            Some(Response::Owner(holding)) => Some((client, ClaimsStep::Read(holding))),
+            Some(Response::Owner(owner)) => Some((client, ClaimsStep::Read(owner))),
             _ => None,
         },
         Action::Write(..) | Action::Read(_) | Action::ReadStale(_) | Action::MemberUp => None,

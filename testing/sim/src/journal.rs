@@ -1,5 +1,5 @@
-//! The committed value of every workload object at each revision, built from applied Raft entries.
-//! Checkers use it as the reference for what a read should return.
+//! The committed value of every workload object at each revision (Raft log index), built from
+//! applied entries. The simulator's checkers use it as the reference for what a read should return.
 //!
 //! The first node to apply a revision records it. Separate invariants check that all other nodes
 //! agree.

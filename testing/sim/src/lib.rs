@@ -1,14 +1,17 @@
 //! Deterministic simulator for Quorate. It runs production code on a simulated network, disk and
 //! clock, injects faults and checks invariants. The same seed always produces the same run.
 //!
+//! A *core* is a node that takes part in Raft. A *replicant* follows the cluster state from a core
+//! and serves MQTT clients. A *mutant* is a deliberate bug that the checks must detect.
+//!
 //! | Scenario | Flag | What runs |
 //! | --- | --- | --- |
 //! | Raft | none | Bare Raft cores with a read/write workload, over a minimal datagram transport. |
-//! | membership | `--tier` | Complete core nodes that join, leave and move, over the real QUIC transport. |
-//! | full cluster | `--mesh` | Cores and replicants with their brokers, and MQTT clients. |
+//! | membership | `--membership` | Complete cores that join, leave and move, over real QUIC. |
+//! | full cluster | `--full-cluster` | Cores and replicants with their brokers, and MQTT clients. |
 //! | bootstrap | tests only | The state machine by which new cores agree to form one cluster. |
 //!
-//! The last three each have a submodule. The Raft scenario is at the top level:
+//! The last three are in `membership`, `full_cluster` and `bootstrap`. The Raft scenario is at the top level:
 //!
 //! ```text
 //! seed -> plan -> cluster: steps turmoil, applies faults
@@ -36,11 +39,12 @@ pub mod cpu;
 pub mod disk;
 pub mod event;
 pub mod fault;
+pub mod full_cluster;
 pub mod history;
 pub mod invariants;
 pub mod journal;
 pub mod machine_storage;
-pub mod mesh;
+pub mod membership;
 pub mod network;
 pub mod node;
 pub mod object_names;
@@ -53,6 +57,5 @@ pub mod process_disk;
 pub mod runner;
 pub mod runtime;
 pub mod simulation;
-pub mod tier;
 pub mod trace;
 pub mod workload;

@@ -27,10 +27,12 @@ impl MachineStorage {
         lock(&self.identity).replace(bytes);
     }
 
+    /// Returns the disk of the metadata Raft group, creating it if needed.
     pub fn open_store(&self, node: NodeId) -> Arc<SimDisk> {
         self.open(node, 0, || format!("the store of {node}"))
     }
 
+    /// Returns one disk per message log shard, creating them if needed.
     pub fn open_shards(&self, node: NodeId, shards: u8) -> Vec<Arc<SimDisk>> {
         let shard_numbers = 1..=shards;
         let disks = shard_numbers

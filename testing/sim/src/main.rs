@@ -1,10 +1,12 @@
 //! Command line of the simulator. `cargo run -p quorate-sim -- --seeds 1..300` runs one simulated
-//! cluster per seed, and prints a shrunk plan and a timeline for each failure.
+//! cluster per seed, and prints a shrunk plan (fault schedule) and a timeline for each failure.
+//!
+//! Cores are the Raft nodes; replicants follow their state and serve MQTT clients.
 
 #![allow(clippy::print_stdout)] // reports go to stdout
 
-mod mesh_report;
-mod tier_report;
+mod full_cluster_report;
+mod membership_report;
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -29,17 +31,17 @@ struct Arguments {
     #[arg(long, default_value = "1..300", value_parser = parse_seeds)]
     seeds: RangeInclusive<u64>,
     /// Run the core membership simulation: nodes join, leave and move, over the real transport.
-    #[arg(long, conflicts_with = "plan")]
-    tier: bool,
-    /// With --tier: simulate bootstrap, in which new nodes discover each other and form a cluster.
-    #[arg(long, requires = "tier")]
-    first_starts: bool,
+    #[arg(long, alias = "tier", conflicts_with = "plan")]
+    membership: bool,
+    /// With --membership: simulate bootstrap, in which new nodes discover each other and form a cluster.
+    #[arg(long, alias = "first-starts", requires = "membership")]
+    bootstrap: bool,
     /// Run the full-cluster simulation: cores, replicants, brokers and MQTT clients.
-    #[arg(long, conflicts_with_all = ["tier", "plan"])]
-    mesh: bool,
+    #[arg(long, alias = "mesh", conflicts_with_all = ["membership", "plan"])]
+    full_cluster: bool,
     /// Measure replication lag for these numbers of replicants while 10,000 routes are added per
     /// second, with one simulated CPU per node. Checks no invariants.
-    #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["tier", "mesh", "plan"])]
+    #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
     feed_lag: Vec<u64>,
     /// Run the plan in this file, in the format printed after a failure, instead of seeds.
     #[arg(long)]
@@ -84,17 +86,17 @@ fn main() -> Result<ExitCode> {
             .init();
     }
     if !arguments.feed_lag.is_empty() {
-        return Ok(mesh_report::report_feed_lag(&arguments.feed_lag));
+        return Ok(full_cluster_report::report_feed_lag(&arguments.feed_lag));
     }
     let mutant = match &arguments.mutant {
         Some(name) => ActiveMutant::from_name(name).map_err(anyhow::Error::msg)?,
         None => ActiveMutant::NONE,
     };
-    if arguments.tier {
-        return Ok(tier_report::run(&arguments, mutant));
+    if arguments.membership {
+        return Ok(membership_report::run(&arguments, mutant));
     }
-    if arguments.mesh {
-        return Ok(mesh_report::run(&arguments, mutant));
+    if arguments.full_cluster {
+        return Ok(full_cluster_report::run(&arguments, mutant));
     }
     if let Some(path) = &arguments.plan {
         let text = std::fs::read_to_string(path)

@@ -87,6 +87,7 @@ impl Endpoint {
     where
         F: Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send,
     {
+        // Keyed by `(sender, is_reply, call_id)`.
         let mut partial_messages: BTreeMap<(NodeId, bool, u64), PartialMessage> = BTreeMap::new();
         let mut buffer = vec![0; HEADER_BYTES + FRAGMENT_BYTES];
         loop {

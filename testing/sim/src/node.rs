@@ -1,5 +1,5 @@
-//! One simulated machine of the Raft scenario, and the process that runs a core and its clients on
-//! it.
+//! One simulated machine of the Raft scenario, and the process that runs a core (the production
+//! Raft service) and the workload's clients on it.
 //!
 //! The machine (disk, clock, pause gate) outlives its processes. Each process is a new incarnation
 //! with its own RNG, so its random values do not depend on how long the previous one ran.
@@ -38,7 +38,9 @@ use quorate_model::mutant::ActiveMutant;
 #[derive(Debug)]
 pub struct World {
     pub plan: Plan,
+    /// The bug injected into every node, if any.
     pub mutant: ActiveMutant,
+    /// Receives all events and checks the invariants.
     pub oracle: Mutex<Oracle>,
     pub network_faults: Arc<NetworkFaults>,
     /// Queued membership changes, executed by whichever node is the leader.
@@ -348,8 +350,8 @@ impl Node {
     }
 }
 
-/// The initial member record of a node. Every node, including spares, is listed as a founder with
-/// incarnation 1.
+/// The initial member record of a node. Every node, including spares that are not yet in the Raft
+/// group, is listed as a founder with incarnation 1.
 fn founding_member(node: u64) -> Member {
     let name = format!("node{node}@192.168.0.{node}");
     Member {

@@ -26,6 +26,7 @@ impl Observer {
         Self { node, world }
     }
 
+    /// `applied` is the result of the entry's commands; `None` if it had none, or after a restore.
     fn summarize(&self, state: &ClusterState, applied: Option<&Applied>) -> StateSummary {
         let now_ms = lock(&self.world.oracle).now() / 1_000;
         StateSummary {

@@ -34,7 +34,7 @@ pub struct Load {
     pub think_ms: u64,
     /// Percentage of operations that read a setting, retained message or route.
     pub read_percent: u64,
-    /// Percentage of operations that concern client ID ownership.
+    /// Percentage of operations that claim, release or read the ownership of an MQTT client ID.
     pub claim_percent: u64,
     /// Padding added to setting values, so that logs and snapshots grow.
     pub value_bytes: usize,

@@ -22,31 +22,31 @@ pub trait DiskInterceptor: Send + Sync + 'static {
     ) -> Result<(), StoreError>;
 }
 
-pub struct ProcessDisk<U> {
+pub struct ProcessDisk<I> {
     disk: Arc<SimDisk>,
-    interceptor: Arc<U>,
+    interceptor: Arc<I>,
 }
 
-impl<U: DiskInterceptor> ProcessDisk<U> {
-    pub fn wrap_all(disks: Vec<Arc<SimDisk>>, interceptor: &Arc<U>) -> Vec<Arc<dyn Engine>> {
+impl<I: DiskInterceptor> ProcessDisk<I> {
+    pub fn wrap_all(disks: Vec<Arc<SimDisk>>, interceptor: &Arc<I>) -> Vec<Arc<dyn Engine>> {
         let wrapped = disks
             .into_iter()
             .map(|disk| Arc::new(Self::new(disk, Arc::clone(interceptor))) as Arc<dyn Engine>);
         wrapped.collect()
     }
 
-    pub fn new(disk: Arc<SimDisk>, interceptor: Arc<U>) -> Self {
+    pub fn new(disk: Arc<SimDisk>, interceptor: Arc<I>) -> Self {
         Self { disk, interceptor }
     }
 }
 
-impl<U> fmt::Debug for ProcessDisk<U> {
+impl<I> fmt::Debug for ProcessDisk<I> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.disk.fmt(formatter)
     }
 }
 
-impl<U: DiskInterceptor> Engine for ProcessDisk<U> {
+impl<I: DiskInterceptor> Engine for ProcessDisk<I> {
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
         self.interceptor
             .intercept("write", || self.disk.write(batch))

@@ -1,5 +1,9 @@
-//! Entry points for the Raft, membership and full-cluster scenarios: run one plan, run a range of
-//! seeds in parallel, or shrink a failing plan. Panics are reported as invariant violations.
+//! Entry points for the simulator's Raft, membership and full-cluster scenarios:
+//! run one plan (load and fault schedule), run a range of seeds in parallel, or shrink a failing
+//! plan.
+//!
+//! Panics are reported as invariant violations. `mutant` selects a deliberate bug to inject, if
+//! any.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -8,15 +12,15 @@ use std::sync::mpsc;
 use std::thread;
 
 use crate::cluster::{self, RunOutcome};
-use crate::mesh;
-use crate::mesh::cluster::MeshOutcome;
-use crate::mesh::plan::MeshPlan;
+use crate::full_cluster;
+use crate::full_cluster::cluster::FullClusterOutcome;
+use crate::full_cluster::plan::FullClusterPlan;
+use crate::membership;
+use crate::membership::cluster::MembershipOutcome;
+use crate::membership::plan::MembershipPlan;
 use crate::oracle::{NO_PANICS, Violation};
 use crate::panics;
 use crate::plan::Plan;
-use crate::tier;
-use crate::tier::cluster::TierOutcome;
-use crate::tier::plan::TierPlan;
 use quorate_model::mutant::ActiveMutant;
 
 /// Maximum number of candidate plans to try while shrinking.
@@ -32,24 +36,24 @@ pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutco
 }
 
 /// Runs one plan of the core membership scenario.
-pub fn run_membership(plan: &TierPlan, record_timeline: bool) -> TierOutcome {
-    let run = || tier::cluster::run(plan, record_timeline);
-    catching_panics(run).unwrap_or_else(|violation| TierOutcome {
+pub fn run_membership(plan: &MembershipPlan, record_timeline: bool) -> MembershipOutcome {
+    let run = || membership::cluster::run(plan, record_timeline);
+    catching_panics(run).unwrap_or_else(|violation| MembershipOutcome {
         violation: Some(violation),
-        ..TierOutcome::default()
+        ..MembershipOutcome::default()
     })
 }
 
 /// Runs one plan of the full-cluster scenario.
 pub fn run_full_cluster(
-    plan: &MeshPlan,
+    plan: &FullClusterPlan,
     mutant: ActiveMutant,
     record_timeline: bool,
-) -> MeshOutcome {
-    let run = || mesh::cluster::run(plan, mutant, record_timeline);
-    catching_panics(run).unwrap_or_else(|violation| MeshOutcome {
+) -> FullClusterOutcome {
+    let run = || full_cluster::cluster::run(plan, mutant, record_timeline);
+    catching_panics(run).unwrap_or_else(|violation| FullClusterOutcome {
         violation: Some(violation),
-        ..MeshOutcome::default()
+        ..FullClusterOutcome::default()
     })
 }
 
@@ -87,22 +91,27 @@ pub fn shrink(plan: &Plan, invariant: &str, mutant: ActiveMutant) -> (Plan, RunO
 }
 
 /// Like `shrink`, for a plan of the core membership scenario.
-pub fn shrink_membership(plan: &TierPlan, invariant: &str) -> (TierPlan, TierOutcome) {
-    let still_fails = |plan: &TierPlan| violates(run_membership(plan, false).violation, invariant);
-    let smallest = shrink_with(plan, TierPlan::without, still_fails);
+pub fn shrink_membership(
+    plan: &MembershipPlan,
+    invariant: &str,
+) -> (MembershipPlan, MembershipOutcome) {
+    let still_fails =
+        |plan: &MembershipPlan| violates(run_membership(plan, false).violation, invariant);
+    let smallest = shrink_with(plan, MembershipPlan::without, still_fails);
     let outcome = run_membership(&smallest, true);
     (smallest, outcome)
 }
 
 /// Like `shrink`, for a plan of the full-cluster scenario.
 pub fn shrink_full_cluster(
-    plan: &MeshPlan,
+    plan: &FullClusterPlan,
     invariant: &str,
     mutant: ActiveMutant,
-) -> (MeshPlan, MeshOutcome) {
-    let still_fails =
-        |plan: &MeshPlan| violates(run_full_cluster(plan, mutant, false).violation, invariant);
-    let smallest = shrink_with(plan, MeshPlan::without, still_fails);
+) -> (FullClusterPlan, FullClusterOutcome) {
+    let still_fails = |plan: &FullClusterPlan| {
+        violates(run_full_cluster(plan, mutant, false).violation, invariant)
+    };
+    let smallest = shrink_with(plan, FullClusterPlan::without, still_fails);
     let outcome = run_full_cluster(&smallest, mutant, true);
     (smallest, outcome)
 }
@@ -144,8 +153,8 @@ pub fn run_seeds(
 pub fn run_membership_seeds(
     seeds: RangeInclusive<u64>,
     jobs: usize,
-    plan_for_seed: impl Fn(u64) -> TierPlan + Sync,
-    report: impl FnMut(u64, TierOutcome) -> bool,
+    plan_for_seed: impl Fn(u64) -> MembershipPlan + Sync,
+    report: impl FnMut(u64, MembershipOutcome) -> bool,
 ) {
     run_parallel(
         seeds,
@@ -159,12 +168,12 @@ pub fn run_full_cluster_seeds(
     seeds: RangeInclusive<u64>,
     jobs: usize,
     mutant: ActiveMutant,
-    report: impl FnMut(u64, MeshOutcome) -> bool,
+    report: impl FnMut(u64, FullClusterOutcome) -> bool,
 ) {
     run_parallel(
         seeds,
         jobs,
-        |seed| run_full_cluster(&MeshPlan::new(seed), mutant, false),
+        |seed| run_full_cluster(&FullClusterPlan::new(seed), mutant, false),
         report,
     );
 }

@@ -1,4 +1,4 @@
-//! The per-node task context in which openraft and the core run inside the simulation.
+//! The per-node task context in which openraft and Quorate's own tasks run inside the simulation.
 //!
 //! Every task carries its node's seeded RNG and pause gate. Closing the gate acts like SIGSTOP:
 //! none of the node's tasks is polled while simulated time advances, and all are woken when it
@@ -32,7 +32,7 @@ thread_local! {
     static CURRENT: RefCell<Option<NodeContext>> = const { RefCell::new(None) };
 }
 
-/// State shared by all tasks of one incarnation of a node.
+/// State shared by all tasks of one incarnation of a node, from its start until it crashes.
 #[derive(Clone)]
 pub struct NodeContext {
     rng: Arc<Mutex<Rng>>,

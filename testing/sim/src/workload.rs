@@ -1,5 +1,8 @@
-//! Client workload of the Raft scenario: tasks that issue random reads, writes and client ID claims
-//! to their local core and record them in the history.
+//! Client workload of the simulator's Raft scenario: tasks that issue random reads, writes and
+//! claims to their local core (Raft node) and record them in the history.
+//!
+//! A *claim* makes a node the owner of an MQTT client ID, and its Raft log index is the owner's
+//! *epoch*. A node's *incarnation* increases with every restart.
 //!
 //! Clients move to fresh objects every few seconds, which keeps each linearizability search short.
 

@@ -97,6 +97,7 @@ struct Module {
 
 fn module_declarations(source: &str) -> Vec<Module> {
     let mut declarations = Vec::new();
+    // The enclosing inline modules, each with the brace depth at which it was opened.
     let mut inline_modules: Vec<(String, usize)> = Vec::new();
     let mut depth = 0_usize;
     let mut explicit_path = None;

@@ -1,4 +1,6 @@
-//! The joining node's side of admission: asks one core to make it a member of the cluster.
+//! The joining node's side of admission: asks one core (a node that runs Raft) to make it a member
+//! of the cluster. It authenticates with a join token or with the cookie, a secret that all nodes
+//! share.
 //!
 //! 1. `AdmissionClient::connect` dials the target and checks that it is a core.
 //! 2. `list_cores` authenticates and fetches the cluster's cores, which the caller persists.
@@ -49,6 +51,7 @@ pub struct Applicant<'a> {
     /// Credentials issued by the operator's own CA, if configured.
     pub external_credentials: Option<&'a Credentials>,
     pub token: Option<&'a JoinToken>,
+    /// The member record that the node asks for: its ID, roles, addresses and public key.
     pub candidate: &'a Candidate,
     /// The private key that matches the candidate's public key.
     pub key: &'a SecretKey,
@@ -64,7 +67,7 @@ pub struct Applicant<'a> {
 pub struct AdmissionGrant {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
-    /// Set if the admitted node is a core.
+    /// Determines when a core may start a Raft election. `None` if the admitted node is not a core.
     pub election_slot: Option<u32>,
     pub credentials: StoredCredentials,
     pub peers: Vec<PeerHint>,
@@ -139,9 +142,10 @@ pub fn join_targets(
     explicit.chain(others).collect()
 }
 
-/// A connection to one core, together with the application that authenticates each request.
+/// A connection to one core, together with the `JoinApplication` that authenticates each request.
 pub struct AdmissionClient<'a> {
     applicant: Applicant<'a>,
+    /// The core's name or address, for error messages.
     core: String,
     connection: JoinConnection,
     application: JoinApplication,
@@ -155,7 +159,7 @@ impl<'a> AdmissionClient<'a> {
         socket: Arc<dyn AsyncUdpSocket>,
     ) -> Result<Self, AdmissionError> {
         let core = target.name;
-        // A node that asked itself would wait forever for its own join to finish.
+        // A node that sent the request to itself would wait forever for its own join to finish.
         let is_ours = |address: &String| applicant.candidate.addresses.contains(address);
         if target.addresses.iter().any(is_ours) {
             return Err(AdmissionError::SelfConnection { core });
@@ -189,6 +193,7 @@ impl<'a> AdmissionClient<'a> {
                 let core = core.clone();
                 result.map_err(|reason| AdmissionError::UntrustedCertificate { core, reason })?;
             }
+            // Only certificates from an external CA identify a node by name.
             None if matches!(connection.server_identity().subject, Subject::Name(_)) => {
                 return Err(AdmissionError::ExternalCertificateRequired { core });
             }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig};
 use quorate_model::ids::Timestamp;
 
-use crate::admission::slots::{AdmissionSlot, TrackedService};
+use crate::admission::slots::{AdmissionSlot, TrackedHandler};
 use crate::admission::token::SessionBinding;
 use crate::config::TransportConfig;
 use crate::connection::ConnectionContext;
@@ -200,7 +200,7 @@ pub(crate) async fn serve(
             refusals,
         },
         caller: Caller::Unauthenticated(binding),
-        handler: Arc::new(TrackedService {
+        handler: Arc::new(TrackedHandler {
             occupant: Arc::clone(&slot.occupant),
             handler,
         }),

@@ -1,11 +1,12 @@
-//! Admission: how a node that is not a member yet authenticates to a core and joins its cluster.
+//! Admission: how a node that is not a member yet authenticates to a core (a node that runs Raft)
+//! and joins its cluster.
 //!
-//! This module holds the messages, the proofs and the joining side. Cores decide on the requests
-//! elsewhere.
+//! This module holds the messages, the proofs and the joining side. The `quorate-core` crate
+//! decides on the requests.
 //!
 //! - `client`: the joining node's side of the exchange.
 //! - `connection`: the QUIC connection, without a client certificate, that carries it.
-//! - `cookie`, `token`: the two kinds of credential that admit a node.
+//! - `cookie`, `token`: the credentials that admit a node, a shared secret or an expiring token.
 //! - `probe`: requests with which cores find each other before a cluster exists.
 //! - `slots`: the server's limit on concurrent join connections.
 //! - `stored_credentials`: the key and certificates that an admitted node persists.

@@ -1,5 +1,6 @@
-//! Bootstrap probes: how a core without a cluster asks other cores for their state, and for their
-//! promise to support a founder. Contains the messages and the client side.
+//! Bootstrap probes: how a core (a node that runs Raft) without a cluster asks other cores for
+//! their state. A probe can also request a *promise*: a durable commitment to support only one
+//! core, the *founder*, in creating the cluster. Contains the messages and the client side.
 //!
 //! Both sides authenticate with the cookie, the secret that all nodes share.
 
@@ -96,6 +97,7 @@ pub struct Prober<'a> {
 pub enum ProbeError {
     #[error("{0}")]
     Connection(#[from] JoinConnectionError),
+    /// The node is not a core, so it takes no part in bootstrap.
     #[error("it is a replicant")]
     Replicant,
     /// The node may still be reachable at another of its addresses.

@@ -1,5 +1,5 @@
-//! Limits the number of concurrent join connections, which are unauthenticated, and the number of
-//! requests on each.
+//! Limits the number of concurrent join connections (unauthenticated connections from nodes that
+//! ask to join the cluster) and the number of requests on each.
 //!
 //! When all slots are taken, the oldest connection without a request in progress is evicted, so
 //! idle connections cannot lock out a joining node.
@@ -41,7 +41,7 @@ pub(crate) struct AdmissionSlot {
 }
 
 /// Wraps the request handler of one join connection to count its requests and mark it busy.
-pub(crate) struct TrackedService {
+pub(crate) struct TrackedHandler {
     pub(crate) occupant: Arc<SlotOccupant>,
     pub(crate) handler: Arc<dyn Serve>,
 }
@@ -83,7 +83,7 @@ impl AdmissionSlots {
     }
 }
 
-impl Serve for TrackedService {
+impl Serve for TrackedHandler {
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         let occupant = Arc::clone(&self.occupant);
         if occupant.request_count.fetch_add(1, Ordering::SeqCst) >= MAX_REQUESTS_PER_CONNECTION {

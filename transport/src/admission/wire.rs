@@ -1,5 +1,6 @@
-//! The requests and responses of the admission protocol, with which a node joins a cluster, and
-//! their encoding.
+//! The requests and responses of the admission protocol, and their encoding. A node joins a cluster
+//! by sending these requests to a core (a node that runs Raft). It authenticates with a join token
+//! or with the cookie, a secret that all nodes share.
 
 use bytes::Bytes;
 use quorate_model::cluster::ClusterName;
@@ -68,6 +69,7 @@ pub struct KnownCores {
 pub struct Admitted {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
+    /// Determines when a core may start a Raft election. `None` if the admitted node is not a core.
     pub election_slot: Option<u32>,
     pub certificate: Vec<u8>,
     /// The trusted CAs as `(serial, certificate)`. The first one issued `certificate`.
@@ -94,7 +96,8 @@ pub enum AdmissionRefusal {
     UntrustedCertificate { reason: String },
     #[error(transparent)]
     Protocol(#[from] NoCommonProtocol),
-    /// Sent only to cores. A replicant can do nothing but wait for the cluster to form.
+    /// Sent only to joining cores, whose retries would keep the cluster from forming. Other nodes
+    /// may keep retrying until it has formed.
     #[error("it is not in a cluster yet and is waiting for one to form")]
     NotInCluster,
 }
@@ -126,6 +129,7 @@ pub struct PeerHint {
     pub node: NodeId,
     pub name: NodeName,
     pub addresses: Vec<String>,
+    /// The core's restart counter when the addresses were recorded; the higher one is more recent.
     pub incarnation: Incarnation,
 }
 

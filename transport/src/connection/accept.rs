@@ -48,7 +48,7 @@ enum Accepted {
 pub(crate) async fn accept_loop(inner: Arc<TransportInner>, endpoint: Endpoint) {
     let limit = inner.config.limits.max_handshakes;
     while let Some(incoming) = endpoint.accept().await {
-        let handshakes = &inner.inbound.handshakes;
+        let handshakes = &inner.pending_peers.handshakes;
         if handshakes.count() >= limit / 2 && !incoming.remote_address_validated() {
             // Under load, make the sender validate its address with a QUIC Retry. An error means
             // that it has already done so.
@@ -144,7 +144,11 @@ impl TransportInner {
     /// counting it as one would let a few of them lock out members.
     fn accept_join_connection(&self, quic: quinn::Connection) {
         let capacity = self.config.limits.max_join_connections;
-        let Some(slot) = self.inbound.join_slots.try_acquire(quic.clone(), capacity) else {
+        let Some(slot) = self
+            .pending_peers
+            .join_slots
+            .try_acquire(quic.clone(), capacity)
+        else {
             let reason = "too many nodes are joining; try again";
             return close(&quic, CloseCode::Refused, reason);
         };

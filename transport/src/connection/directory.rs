@@ -1,5 +1,7 @@
 //! The address book of the transport: the name, addresses and latest incarnation of each node, and
 //! the IDs of removed nodes. Handshakes are checked against it.
+//!
+//! A node's *incarnation* is a counter that increases whenever it restarts or rejoins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{PoisonError, RwLock};
@@ -204,7 +206,7 @@ mod tests {
     #[test]
     fn discovered_addresses_are_bounded_and_replaced_by_a_handshake() {
         let directory = PeerDirectory::default();
-        directory.add_address(NODE, String::from("nobody:1"));
+        directory.add_address(NODE, String::from("unknown:1"));
         assert_eq!(directory.entry(NODE), None);
         let old = vec![String::from("old:1")];
         directory.set_member(NODE, name("a@h"), old, Incarnation::new(1));

@@ -128,8 +128,8 @@ pub(crate) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static
     chain.map_or_else(Vec::new, |chain| *chain)
 }
 
-/// Whether the peer's certificate identifies it as `node` and as a core. Only a core is trusted to
-/// report that this node was removed or superseded.
+/// Whether the peer's certificate identifies it as `node` and as a core (Raft member). Only a core
+/// is trusted to report that this node was removed or superseded.
 pub(crate) fn is_core(quic: &quinn::Connection, node: NodeId, directory: &PeerDirectory) -> bool {
     peer_identity(quic).is_ok_and(|identity| {
         let is_expected_node = match identity.subject {

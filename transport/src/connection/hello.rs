@@ -50,6 +50,7 @@ pub struct Hello {
     pub protocols: ProtocolRange,
     pub cluster: ClusterId,
     pub node: NodeId,
+    /// Increases whenever the node restarts or rejoins the cluster.
     pub incarnation: Incarnation,
     pub name: NodeName,
     pub roles: Roles,

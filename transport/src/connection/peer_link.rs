@@ -264,7 +264,7 @@ impl PeerLink {
     }
 
     /// Adds a connection dialled by either side, and closes those to older incarnations of the
-    /// node.
+    /// node, that is, from before it restarted or rejoined.
     pub(crate) fn add_connection(&self, connection: Arc<Connection>) {
         {
             let mut state = self.lock();

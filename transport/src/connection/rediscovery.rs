@@ -17,7 +17,8 @@ use crate::pki::verifier::Trust;
 
 const MAX_CONCURRENT_PROBES: usize = 32;
 
-/// Connects to each of `candidates` and adds the addresses of members of `cluster` to `directory`.
+/// Connects to each address in `candidates`, and adds those that lead to members of `cluster` to
+/// `directory`.
 ///
 /// The certificates read here are not verified. That is safe because the addresses are only hints:
 /// a later peer connection verifies the certificate.

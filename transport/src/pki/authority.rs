@@ -1,6 +1,7 @@
 //! The cluster's built-in certificate authority (CA) and the node keys that it certifies.
 //!
-//! The CA is created when the cluster forms. Every core stores it, so any core can admit a node.
+//! The CA is created when the cluster forms. Every core (Raft member) stores it, so any core can
+//! admit a node.
 
 use std::fmt;
 
@@ -132,7 +133,7 @@ impl NodeKey {
         NodePublicKey(key)
     }
 
-    /// Signs `session` to prove possession of the private key.
+    /// Signs `session`, a value unique to one TLS session, to prove possession of the private key.
     pub fn prove(&self, session: &SessionBinding) -> Result<Vec<u8>, CaError> {
         let signature = self.0.sign(&proof_input(session));
         signature.map_err(|error| CaError::Key(error.to_string()))

@@ -29,7 +29,7 @@ pub enum Trust {
     /// The chain must end in the CA with this fingerprint, which comes from a join token.
     PinnedCa(CaFingerprint),
     /// Accepts the CA that the server presents. The server is unauthenticated until it proves that
-    /// it knows the cluster's cookie.
+    /// it knows the cluster's shared secret (the cookie).
     AnyCa,
 }
 
@@ -93,16 +93,20 @@ pub(crate) fn verify_node_chain(
 
 impl From<Error> for UntrustedReason {
     fn from(error: Error) -> Self {
-        use CertificateError as Why;
+        use CertificateError as Cause;
         match error {
-            Error::InvalidCertificate(Why::UnknownIssuer | Why::BadSignature) => Self::UnknownCa,
-            Error::InvalidCertificate(Why::Expired | Why::ExpiredContext { .. }) => Self::Expired,
-            Error::InvalidCertificate(Why::NotValidYet | Why::NotValidYetContext { .. }) => {
+            Error::InvalidCertificate(Cause::UnknownIssuer | Cause::BadSignature) => {
+                Self::UnknownCa
+            }
+            Error::InvalidCertificate(Cause::Expired | Cause::ExpiredContext { .. }) => {
+                Self::Expired
+            }
+            Error::InvalidCertificate(Cause::NotValidYet | Cause::NotValidYetContext { .. }) => {
                 Self::NotYetValid
             }
-            Error::InvalidCertificate(Why::InvalidPurpose | Why::InvalidPurposeContext { .. }) => {
-                Self::InvalidPurpose
-            }
+            Error::InvalidCertificate(
+                Cause::InvalidPurpose | Cause::InvalidPurposeContext { .. },
+            ) => Self::InvalidPurpose,
             other => Self::Other(other.to_string()),
         }
     }

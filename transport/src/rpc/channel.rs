@@ -104,6 +104,7 @@ impl RpcChannel {
     }
 
     pub(crate) async fn call(&self, request: Bytes) -> Result<Bytes, ChannelClosed> {
+        // One slot for the request and one for its cancel frame.
         let mut slots = self
             .queue
             .reserve_many(2)

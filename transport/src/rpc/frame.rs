@@ -248,6 +248,7 @@ fn flush(buffer: &mut BytesMut, chunks: &mut Vec<Bytes>) {
     }
 }
 
+/// Returns the body length, kind and ID of a frame that is expected to be of `kind`.
 fn parse_header(
     header: &[u8; HEADER_BYTES],
     kind: FrameKind,

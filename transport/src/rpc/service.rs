@@ -1,5 +1,8 @@
 //! The services that nodes offer each other, the rules for which callers may use them, and the
 //! [`Serve`] trait that handles their requests.
+//!
+//! Access depends on a node's role: *cores* run Raft, and *replicants* only follow the cores'
+//! state.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -16,7 +19,7 @@ use crate::stream::one_way::OneWayReceiver;
 pub enum Service {
     /// Requests from nodes that are not members yet.
     Admission = 1,
-    /// Raft traffic of the metadata group. Cores only.
+    /// Traffic of the Raft group that replicates the cluster state. Cores only.
     Raft = 2,
     /// Cluster management, such as joining, leaving and status.
     Control = 3,
@@ -31,7 +34,7 @@ pub enum Service {
     Relayed = 7,
     /// Raft traffic of the message log's shards. Cores only.
     Shard = 8,
-    /// Appends to and reads from the message log.
+    /// Appends to and reads from the message log, which stores messages for persistent sessions.
     Log = 9,
 }
 
@@ -47,6 +50,7 @@ pub enum Caller {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownPeer {
     pub node: NodeId,
+    /// Increases whenever the node restarts or rejoins the cluster.
     pub incarnation: Incarnation,
     pub name: NodeName,
     pub roles: Roles,

@@ -18,12 +18,12 @@ use crate::stream::relay::read_origin;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamRoute {
     Direct,
-    /// Relayed by a core, because the sender cannot reach this node.
+    /// Relayed by a core node, because the sender cannot reach this node.
     Relayed,
 }
 
-/// The broker's side of message forwarding between nodes. One handler serves all incarnations of a
-/// node.
+/// The broker's side of message forwarding between nodes. The handler outlives the transport, which
+/// may be replaced when the node rejoins the cluster.
 pub trait ForwardHandler: Send + Sync + 'static {
     /// Makes the handler use `transport`, replacing any previous one.
     fn set_transport(&self, transport: &Transport);
@@ -36,7 +36,7 @@ pub trait ForwardHandler: Send + Sync + 'static {
         stream: OneWayReceiver,
     ) -> BoxFuture<'static, ()>;
 
-    /// Reports on those of `clients` that this node serves.
+    /// Returns the state of each of `clients` that this node serves.
     fn describe_clients(&self, clients: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>>;
 }
 

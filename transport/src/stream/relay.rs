@@ -1,4 +1,5 @@
-//! Relays a one-way stream through a core, for two nodes that cannot reach each other directly.
+//! Relays a one-way stream through a core (a node that runs Raft), for two nodes that cannot reach
+//! each other directly.
 //!
 //! ```text
 //! a ── Service::Relay, "to b" ──> core ── Service::Relayed, "from a" ──> b

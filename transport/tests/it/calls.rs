@@ -1,5 +1,8 @@
 //! RPCs between mutually trusted nodes over loopback: message sizes, addressing, reconnection and
 //! access control.
+//!
+//! A test node echoes requests that start with `<`. It responds to all others with the caller's
+//! name, the service and the request length.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;

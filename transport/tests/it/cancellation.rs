@@ -1,4 +1,4 @@
-//! A call that the caller abandons stops running on the server.
+//! Tests that a call which the caller abandons stops running on the server.
 
 use std::sync::Arc;
 
@@ -36,8 +36,9 @@ impl Serve for HangingHandler {
     }
 }
 
-/// Starts `calls` calls and abandons all of them once `started` handlers run.
-async fn abandon(calls: usize, started: usize, request_bytes: usize) {
+/// Starts `calls` calls, abandons all of them once `started` handlers run, and checks that the
+/// handlers stop and the connection still works.
+async fn assert_abandoned_calls_are_cancelled(calls: usize, started: usize, request_bytes: usize) {
     let ca = new_ca(1);
     let (count, mut running) = watch::channel(0);
     let mut server = NodeBuilder::new(2, &ca);
@@ -67,15 +68,15 @@ async fn abandon(calls: usize, started: usize, request_bytes: usize) {
 
 #[tokio::test]
 async fn abandoned_call_is_cancelled() {
-    abandon(1, 1, 10).await;
+    assert_abandoned_calls_are_cancelled(1, 1, 10).await;
 }
 
 #[tokio::test]
 async fn abandoned_call_on_a_dedicated_stream_is_cancelled() {
-    abandon(1, 1, 100_000).await;
+    assert_abandoned_calls_are_cancelled(1, 1, 100_000).await;
 }
 
 #[tokio::test]
 async fn calls_are_cancelled_while_the_stream_is_saturated() {
-    abandon(5_000, 1_000, 10).await;
+    assert_abandoned_calls_are_cancelled(5_000, 1_000, 10).await;
 }

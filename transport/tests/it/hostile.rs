@@ -183,6 +183,7 @@ async fn close_reason_after(bytes: &'static [u8]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_frame_closes_the_connection() {
+    // A preface for the admission service, then a request header that claims `u32::MAX` bytes.
     let frame = b"QRST\x01\x01\0\0\xff\xff\xff\xff\x01\0\0\0\0\0\0\0\0\0\0\0";
     let reason = close_reason_after(frame).await;
     assert!(
@@ -199,6 +200,7 @@ async fn invalid_preface_closes_the_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unauthenticated_caller_cannot_open_a_raft_stream() {
+    // A valid preface that selects service 2, Raft.
     let reason = close_reason_after(b"QRST\x01\x02\0\0").await;
     assert!(reason.contains("Raft is not open"), "{reason}");
 }

@@ -188,12 +188,12 @@ async fn member_id_under_another_name_is_refused() {
     let ca = new_ca(1);
     let node1 = NodeBuilder::new(1, &ca).start();
     let node2 = NodeBuilder::new(2, &ca).start();
-    let other_name = NodeName::new("somebody@else").unwrap();
+    let other_name = NodeName::new("other@host").unwrap();
     node1
         .directory
         .set_member(node2.id, other_name, Vec::new(), Incarnation::new(0));
     node2.add_peer(&node1);
     let reason = node2.call_error(&node1).await;
-    assert!(reason.contains("somebody@else"), "{reason}");
+    assert!(reason.contains("other@host"), "{reason}");
     assert!(node1.call(&node2, Service::Control, 1).await.is_err());
 }

@@ -186,6 +186,7 @@ fn create_offline_sessions(
     }
     group.connect_all(pool, target.concurrent)?;
     group.subscribe_all(pool)?;
+    // Close without DISCONNECT, which in MQTT 5 would also end these sessions.
     group.close_all(pool, false)?;
     Ok(group)
 }

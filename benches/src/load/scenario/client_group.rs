@@ -277,7 +277,8 @@ impl ClientGroup {
         }
     }
 
-    /// Appends a DISCONNECT. In MQTT 5, it also ends a persistent session.
+    /// Appends a DISCONNECT. In MQTT 5, it sets the session expiry to 0 to end a persistent
+    /// session.
     fn write_disconnect(&self, out: &mut Vec<u8>) {
         let mut disconnect = Disconnect::new(ReasonCode::Success);
         if self.version.is_v5() && self.options.session_expiry_s.is_some() {

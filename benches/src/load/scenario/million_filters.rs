@@ -50,6 +50,7 @@ impl MillionFilters {
         );
         let mut plan =
             TrafficPlan::new("million", target, &self.publish_options, DEFAULT_INFLIGHT)?;
+        // All clients share one flow-control window, flow 0.
         plan.add_flow(DeliveryMode::PerMessage, self.connections, self.publishers);
         let mut mix = FilterMix::new(SEED);
         let filters = mix.filters(self.filters);

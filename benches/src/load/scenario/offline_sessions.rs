@@ -65,6 +65,7 @@ impl OfflineSessions {
             }
             group.connect_all(&mut pool, target.concurrent)?;
             group.subscribe_all(&mut pool)?;
+            // Close without DISCONNECT, so that the sessions remain.
             group.close_all(&mut pool, false)?;
             groups.push(group);
         }

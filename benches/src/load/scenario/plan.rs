@@ -14,7 +14,9 @@ use super::super::traffic::{
     Subscriber, Traffic, measure,
 };
 
+/// Default for `--inflight`, the maximum unacknowledged messages per publisher.
 pub(super) const DEFAULT_INFLIGHT: u16 = 5;
+/// Default for `--inflight` in scenarios with one subscriber per publisher.
 pub(super) const PAIRS_INFLIGHT: u16 = 10;
 const FILTERS_PER_PACKET: usize = 50;
 

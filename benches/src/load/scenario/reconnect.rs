@@ -50,6 +50,7 @@ impl Reconnect {
 
         let cpu_before = broker_cpu_s()?;
         let start = Instant::now();
+        // Close without DISCONNECT, as in a network outage.
         group.close_all(&mut pool, false)?;
         group.connect_latency.clear();
         group.connect_all(&mut pool, self.at_once)?;

@@ -74,6 +74,8 @@ impl Soak {
         );
         let publish_options = PublishOptions::with_payload(self.payload);
         let mut plan = TrafficPlan::new("soak", target, &publish_options, DEFAULT_INFLIGHT)?;
+        // All healthy clients belong to this one flow (delivery accounting group), which has index
+        // 0.
         plan.add_flow(
             DeliveryMode::AllSubscribers,
             self.subscribers,

@@ -1,6 +1,8 @@
 //! Throughput scenarios for four topologies: many-to-few (`fan-in`), one-to-many (`fan-out`),
-//! one-to-one (`pairs`) and a shared subscription (`shared`). `pairs` has one flow-control window
-//! per pair; the others put all clients in flow 0.
+//! one-to-one (`pairs`) and a shared subscription (`shared`).
+//!
+//! A *flow* is a group of publishers and subscribers with a common flow-control window. `pairs` has
+//! one flow per pair; the others put all clients in flow 0.
 
 use anyhow::{Result, ensure};
 use clap::Args;

@@ -152,6 +152,7 @@ impl Traffic {
         progress: &mut Progress,
     ) -> Result<()> {
         let mut next_client = clients.start;
+        // The count of ready clients and granted filters, and when it last increased.
         let mut last_progress = (self.ready_clients, Instant::now());
         while self.ready_clients < clients.end {
             while next_client < clients.end

@@ -18,6 +18,7 @@ use super::write_ack;
 #[derive(Clone, Debug)]
 pub struct Publisher {
     pub client_id: String,
+    /// Index of the `Flow` whose flow-control window limits this publisher.
     pub flow_index: usize,
     /// Identifies this publisher in payload headers.
     id: u32,

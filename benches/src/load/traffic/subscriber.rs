@@ -11,6 +11,7 @@ use super::publisher::Publisher;
 pub struct Subscriber {
     pub client_id: String,
     pub subscriptions: SubscribeQueue,
+    /// Index of the `Flow` (flow-control group) that this subscriber belongs to.
     pub flow_index: usize,
     /// Position among the subscribers of its `Flow`.
     pub index_in_flow: usize,

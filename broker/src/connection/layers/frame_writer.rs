@@ -38,6 +38,7 @@ enum CloseState {
     CodeChosen(Option<CloseCode>),
     /// The close frame is to be sent once all other output has been.
     Requested(Option<CloseCode>),
+    /// The close frame is being sent or has been sent.
     Started,
 }
 

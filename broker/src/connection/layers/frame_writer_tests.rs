@@ -167,6 +167,7 @@ fn output_queued_mid_frame_goes_into_next_frame() {
     );
     let (payload, opcodes) = unframe(&socket.bytes);
     assert_eq!(opcodes, [Opcode::Binary, Opcode::Binary]);
+    // Each PUBLISH has 8 header bytes; the two large ones need one more length byte each.
     assert_eq!(payload.len(), 4020 + 3 * 8 + 2);
 }
 
@@ -183,5 +184,6 @@ fn first_close_code_wins_and_is_sent_only_after_close() {
         let status = writer.write(&mut Output::default(), &mut bytes).unwrap();
         assert_eq!(status, WriteStatus::Complete);
     }
+    // A close frame with code 1009, message too big.
     assert_eq!(bytes, [0x88, 2, 0x03, 0xf1]);
 }

@@ -5,7 +5,7 @@
 //! socket <------------------------------ TLS <- WebSocket <- Output
 //! ```
 //!
-//! Input passes through buffers shared by all connections of a reactor. Each layer buffers only an
+//! Input passes through buffers shared by all connections of a thread. Each layer buffers only an
 //! incomplete unit of its own: a preamble, a TLS record or a frame header.
 //!
 //! `rate_limiter`, `tls` and `websocket` implement the layers, `frame_writer` frames WebSocket

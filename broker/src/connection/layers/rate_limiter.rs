@@ -9,8 +9,8 @@ use quorate_mqtt::time::MonotonicTime;
 use crate::token_bucket::TokenBucket;
 
 const PUBLISH_TYPE: u8 = 3;
-/// A throttled connection waits for 1/16 of its bytes per second, which takes about one tick of the
-/// reactor's timers.
+/// A throttled connection resumes once 1/16 of a second's byte allowance has been refilled, which
+/// takes about one tick of the event loop's timers.
 const REFILLS_PER_SECOND: u64 = 16;
 
 #[derive(Debug)]

@@ -247,6 +247,7 @@ fn client_name_from_proxy_is_used_only_if_verified() {
             has_proxy_protocol: true,
             ..LayersBuilder::default()
         });
+        // A version 2 header for TCP over IPv4, followed by its addresses and ports.
         let mut header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x1f".to_vec();
         header.extend([192, 0, 2, 7, 192, 0, 2, 1, 0xc3, 0xcb, 0x07, 0x5b]);
         // SSL TLV: the client used TLS and presented a certificate. A result of 0 means that it was
@@ -275,6 +276,7 @@ fn websocket_works_over_tls() {
     assert!(response[head_len..].ends_with(&[0x8a, 0]));
     layers.close();
     let (_, close_frame) = pump(&mut layers, &mut client, 50);
+    // A close frame with code 1000, normal closure.
     assert_eq!(close_frame, [0x88, 2, 0x03, 0xe8]);
     assert!(client.process_new_packets().unwrap().peer_has_closed());
 }
@@ -295,5 +297,6 @@ fn non_tls_input_is_answered_with_an_alert() {
         layers.write(None, &mut alert).unwrap(),
         WriteStatus::Complete
     );
+    // TLS record type 21 is an alert.
     assert_eq!(alert[0], 21);
 }

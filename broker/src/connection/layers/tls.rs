@@ -1,7 +1,7 @@
 //! The TLS layer of one client connection, built on rustls.
 //!
 //! ```text
-//! socket -> records -> plaintext, in a buffer shared by all connections of the reactor
+//! socket -> records -> plaintext, in a buffer shared by all connections of the thread
 //! socket <- records <- plaintext, encrypted only once earlier records have been sent
 //! ```
 

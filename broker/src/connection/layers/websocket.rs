@@ -29,9 +29,10 @@ enum State {
 
 /// The outcome of one read from the frame reader.
 enum ReadOutcome {
-    /// The last this many consumed bytes are payload.
+    /// The consumed bytes end with this many bytes of payload.
     Payload(usize),
     Closed,
+    /// A ping, a pong or an incomplete frame.
     Other,
 }
 

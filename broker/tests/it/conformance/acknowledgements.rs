@@ -98,12 +98,15 @@ fn collect_publish_reason_codes(qos: QoS, ack_first_byte: u8) -> Vec<u8> {
 fn puback_uses_only_valid_reason_codes() {
     expect_only_valid_codes_accepted(PUBACK, &PUBACK_PUBREC_CODES);
     let codes = collect_publish_reason_codes(QoS::AtLeastOnce, PUBACK);
+    // Success, No matching subscribers, Payload format invalid, Unspecified error, and No matching
+    // subscribers again.
     assert_eq!(codes, [0x00, 0x10, 0x99, 0x80, 0x10]);
 }
 
 fn pubrec_uses_only_valid_reason_codes() {
     expect_only_valid_codes_accepted(PUBREC, &PUBACK_PUBREC_CODES);
     let codes = collect_publish_reason_codes(QoS::ExactlyOnce, PUBREC);
+    // The same codes as for PUBACK.
     assert_eq!(codes, [0x00, 0x10, 0x99, 0x80, 0x10]);
 }
 
@@ -119,6 +122,7 @@ fn pubrel_uses_only_valid_reason_codes() {
     client.send_bytes(&acknowledgement(PUBREC, id));
     assert_eq!(client.receive().body, id.to_be_bytes());
     client.send_bytes(&acknowledgement(PUBREC, 777));
+    // The unknown packet ID 777 (0x0309), then Packet Identifier not found.
     assert_eq!(client.receive().body, [3, 9, 0x92]);
 }
 

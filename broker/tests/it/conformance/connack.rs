@@ -272,7 +272,8 @@ fn connack_omits_properties_to_fit() {
     let mut client = broker.open_socket(Version::V5);
     client.send_bytes(&connect_with_max_size(size).encode());
     assert_eq!(client.receive().body, full_connack.body);
-    // A refusal also omits the properties that do not fit.
+    // A refusal (here of an overlong client ID, code 0x85) also omits the properties that do not
+    // fit.
     let mut refused = connect_with_max_size(5);
     refused.payload = length_prefixed("x".repeat(2000));
     let mut client = broker.open_socket(Version::V5);

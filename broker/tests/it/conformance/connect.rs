@@ -51,6 +51,7 @@ fn first_packet_must_be_connect() {
             subscribe(version, 1, &[], &[(b"t", 0)]),
             acknowledgement(PUBREL, 1),
             PINGREQ.to_vec(),
+            // DISCONNECT, AUTH and CONNACK.
             vec![0xe0, 0],
             vec![0xf0, 0],
             vec![0x20, 2, 0, 0],
@@ -322,6 +323,7 @@ fn overlong_client_id_is_refused() {
             client_id: &too_long,
             ..connect
         }));
+        // Client Identifier not valid: 0x85 in MQTT 5, 2 in MQTT 3.
         let code = if version.is_v5() { 0x85 } else { 2 };
         assert_eq!(client.expect_any_refusal(), Some(code));
     }

@@ -37,6 +37,8 @@ fn no_disconnect_before_connack() {
         malformed.encode(),
         duplicate_property.encode(),
         overlong_id.encode(),
+        // A PUBLISH, a CONNECT with an invalid length, an oversized CONNECT, then PINGREQ, AUTH and
+        // DISCONNECT.
         vec![0x30, 0],
         vec![0x10, 0xff, 0xff, 0xff, 0xff, 0x01],
         vec![0x10, 0xff, 0xff, 0xff, 0x7f],
@@ -75,11 +77,14 @@ fn protocol_violations() -> Vec<(Vec<u8>, ReasonCode)> {
     let mut unknown_level = RawConnect::new(v5, "id");
     unknown_level.protocol_level = 6;
     vec![
+        // QoS 3.
         (publish(6, "t", &[]), ReasonCode::MalformedPacket),
+        // Session Expiry Interval is not a PUBLISH property.
         (
             publish(0, "t", &[0x11, 0, 0, 0, 1]),
             ReasonCode::MalformedPacket,
         ),
+        // An invalid Payload Format Indicator, then a repeated one.
         (publish(0, "t", &[0x01, 2]), ReasonCode::ProtocolError),
         (
             publish(0, "t", &[0x01, 0, 0x01, 0]),
@@ -87,6 +92,7 @@ fn protocol_violations() -> Vec<(Vec<u8>, ReasonCode)> {
         ),
         (publish(0, "", &[]), ReasonCode::ProtocolError),
         (publish(0, "#", &[]), ReasonCode::TopicNameInvalid),
+        // Topic Alias 0, then one above the maximum.
         (
             publish(0, "t", &[0x23, 0, 0]),
             ReasonCode::TopicAliasInvalid,
@@ -110,10 +116,12 @@ fn protocol_violations() -> Vec<(Vec<u8>, ReasonCode)> {
             vec![0x30, 0xff, 0xff, 0xff, 0x7f],
             ReasonCode::PacketTooLarge,
         ),
+        // CONNACK, SUBACK, UNSUBACK and PINGRESP, which only a server may send.
         (vec![0x20, 3, 0, 0, 0], ReasonCode::ProtocolError),
         (vec![0x90, 4, 0, 1, 0, 0], ReasonCode::ProtocolError),
         (vec![0xb0, 4, 0, 1, 0, 0], ReasonCode::ProtocolError),
         (vec![0xd0, 0], ReasonCode::ProtocolError),
+        // Packet type 0, a PINGREQ with a body, and an AUTH outside an authentication exchange.
         (vec![0x00, 0], ReasonCode::MalformedPacket),
         (vec![0xc0, 1, 0], ReasonCode::MalformedPacket),
         (vec![0xf0, 0], ReasonCode::ProtocolError),

@@ -32,14 +32,17 @@ fn malformed_packets(version: Version) -> Vec<Vec<u8>> {
     truncated[1] -= 2;
     vec![
         truncated,
+        // PINGREQ with an invalid remaining length, then with a body.
         vec![0xc0, 0xff, 0xff, 0xff, 0xff],
         packet(0xc0, &[0]),
+        // Truncated PUBACK (twice), PUBREC, PUBREL, SUBSCRIBE and UNSUBSCRIBE.
         packet(0x40, &[]),
         packet(0x40, &[0]),
         packet(0x50, &[1]),
         packet(0x62, &[]),
         packet(0x82, &[]),
         packet(0xa2, &[0]),
+        // QoS 3, packet type 0, packet ID 0, and a topic that is not UTF-8.
         packet(0x36, &[0, 1, b't', 0, 1]),
         vec![0x00, 0],
         acknowledgement(PUBACK, 0),
@@ -52,9 +55,11 @@ fn malformed_packet_closes_connection() {
     for version in VERSIONS {
         let mut packets = malformed_packets(version);
         if version.is_v5() {
+            // A DISCONNECT and a PUBACK whose properties run past the end of the packet.
             packets.push(packet(0xe0, &[0, 9, 0]));
             packets.push(packet(0x40, &[0, 1, 0, 5]));
         } else {
+            // A PUBACK and a DISCONNECT with a reason code, and an AUTH: all exist only in MQTT 5.
             packets.push(packet(0x40, &[0, 1, 0]));
             packets.push(packet(0xe0, &[0]));
             packets.push(packet(0xf0, &[]));
@@ -122,6 +127,7 @@ fn refused_connect_closes_connection() {
         let overlong_id = RawConnect::new(version, &"x".repeat(2_000));
         let mut client = broker.open_socket(version);
         client.send_bytes(&overlong_id.encode());
+        // Client Identifier not valid: 0x85 in MQTT 5, 2 in MQTT 3.
         let code = if version.is_v5() { 0x85 } else { 2 };
         assert_eq!(client.expect_any_refusal(), Some(code));
     }
@@ -146,7 +152,8 @@ fn transient_error_closes_v3_connection() {
             let mut client = broker.connect(&connect);
             client.send_bytes(&publish(version, flags | 0b1000, "t", Some(1), &[], b"x"));
             assert_eq!(client.receive().body, [0, 1]);
-            // The retry is delivered as a duplicate at QoS 1, but not at QoS 2.
+            // The first attempt was delivered. At QoS 1 the retry is delivered too; at QoS 2 it is
+            // discarded as a duplicate.
             watcher.expect_message("t", b"x");
             if flags & 0b0100 == 0 {
                 watcher.expect_message("t", b"x");
@@ -183,6 +190,7 @@ fn session_survives_malformed_packet() {
         let connect = persistent_connect(version, "client", false);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::AtLeastOnce);
+        // A PINGREQ with a reserved flag set.
         client.send_bytes(&[0xc1, 0]);
         client.expect_disconnect(ReasonCode::MalformedPacket);
         let mut publisher = broker.client(version, "publisher");

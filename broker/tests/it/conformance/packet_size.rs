@@ -160,6 +160,7 @@ fn properties_count_towards_packet_size() {
         expiry.to_vec(),
         Vec::new(),
     ] {
+        // The packet limit, minus 6 bytes of header and topic and 2 of Subscription Identifier.
         let max_payload_len = 100 - 6 - 2 - property_bytes.len();
         for payload_len in [max_payload_len + 1, max_payload_len] {
             let payload = vec![7; payload_len];
@@ -193,7 +194,8 @@ fn assert_ack_fits(received: &ReceivedPacket, first_byte: u8, reason: u8, limit:
     assert!(packet_size(received) <= limit, "{received:?}");
 }
 
-/// Encodes a PUBLISH that declares a UTF-8 payload but has none; it is rejected with code 0x99.
+/// Encodes a PUBLISH that declares its payload as UTF-8 although it is not. The broker rejects it
+/// with Payload format invalid (0x99).
 fn invalid_utf8_publish(flags: u8) -> Vec<u8> {
     publish(Version::V5, flags, "t", Some(9), &[0x01, 1], b"\xff")
 }

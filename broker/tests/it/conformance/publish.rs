@@ -89,9 +89,10 @@ fn topic_name_is_required_and_first() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for bytes in [
+            // A missing or truncated topic length, two topic lengths that run past the end, and a
+            // truncated packet ID.
             packet(0x30, &[]),
             packet(0x30, &[0]),
-            // A missing topic, a topic length past the end, and a truncated packet ID.
             packet(0x30, &[0, 1]),
             packet(0x30, &[0, 9, b't', 0, b'x']),
             packet(0x32, &[0, 1, b't', 0]),

@@ -47,12 +47,16 @@ pub(crate) fn properties(version: Version, property_bytes: &[u8]) -> Vec<u8> {
 #[derive(Clone)]
 pub(crate) struct RawConnect {
     pub(crate) version: Version,
+    /// Packet type and flags of the fixed header.
     pub(crate) first_byte: u8,
+    /// Includes the length prefix.
     pub(crate) protocol_name: Vec<u8>,
     pub(crate) protocol_level: u8,
     pub(crate) flags: u8,
     pub(crate) keep_alive_s: u16,
+    /// Encoded MQTT 5 properties, without their length prefix.
     pub(crate) properties: Vec<u8>,
+    /// The encoded payload fields, starting with the client ID.
     pub(crate) payload: Vec<u8>,
 }
 
@@ -77,8 +81,8 @@ impl RawConnect {
     }
 
     /// Appends an encoded field to the payload.
-    pub(crate) fn payload_field(mut self, payload_field: &[u8]) -> Self {
-        self.payload.extend_from_slice(payload_field);
+    pub(crate) fn payload_field(mut self, field: &[u8]) -> Self {
+        self.payload.extend_from_slice(field);
         self
     }
 

@@ -114,6 +114,7 @@ fn unknown_auth_method_is_refused() {
                 auth_data: Some(b"data"),
                 ..Connect::new(Version::V5, "client")
             }));
+            // 0x8c is Bad authentication method.
             assert_eq!(client.expect_any_refusal(), Some(0x8c), "{method}");
         }
     }

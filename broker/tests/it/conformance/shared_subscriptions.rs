@@ -88,6 +88,7 @@ fn qos2_message_is_dropped_with_member_session() {
     for after_pubrel in [false, true] {
         let broker = TestBroker::start();
         let (mut second, _) = disconnect_member_mid_delivery(&broker, after_pubrel);
+        // A clean start ends the first member's session.
         broker.client(Version::V5, "first").disconnect();
         second.expect_nothing_pending();
         // The remaining member still receives new messages.

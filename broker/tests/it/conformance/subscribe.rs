@@ -246,8 +246,8 @@ fn delivery_qos_is_capped_by_granted_qos() {
     }
 }
 
-/// If the route cannot be committed, other nodes would not forward messages, so the subscription
-/// must fail.
+/// If the cluster cannot commit the subscription, other nodes would not forward messages for it, so
+/// it must fail.
 fn failed_subscription_is_reported_in_suback() {
     let broker = TestBroker::start();
     for version in [Version::V3_1_1, Version::V5] {
@@ -265,8 +265,8 @@ fn failed_subscription_is_reported_in_suback() {
     }
 }
 
-/// No SUBACK is sent before the route is committed, even if an earlier SUBSCRIBE has already
-/// requested the same filter.
+/// No SUBACK is sent before the cluster has committed the subscription, even if an earlier
+/// SUBSCRIBE has already requested the same filter.
 fn suback_waits_for_commit() {
     for version in [Version::V3_1_1, Version::V5] {
         let broker = TestBroker::start();

@@ -42,6 +42,7 @@ fn packets_may_be_split_anywhere() {
                 // Give the broker a chance to read this part on its own.
                 std::thread::yield_now();
             }
+            // CONNACK.
             assert_eq!(client.receive().first_byte, 0x20);
             let mut first_bytes = [(); 4].map(|()| client.receive().first_byte);
             first_bytes.sort_unstable();

@@ -99,14 +99,15 @@ fn unsubscribe_stops_pending_retained_messages() {
     }
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
-        // Pipeline both packets, so that the UNSUBSCRIBE is handled before the subscription
-        // commits.
+        // Pipeline both packets, so that the UNSUBSCRIBE is handled before the subscription is
+        // committed to the cluster state.
         client.send_bytes(&join(&[
             &subscribe(version, 1, &[], &[(b"r/#", 0)]),
             &unsubscribe(version, 2, &[b"r/#"]),
         ]));
         let mut first_bytes = [client.receive().first_byte, client.receive().first_byte];
         first_bytes.sort_unstable();
+        // SUBACK and UNSUBACK.
         assert_eq!(first_bytes, [0x90, 0xb0]);
         client.expect_nothing_pending();
         // Unsubscribe while most retained messages are waiting for space in the in-flight window.
@@ -201,6 +202,7 @@ fn multiple_filters_act_as_separate_unsubscribes() {
         let codes = client.unsubscribe(&["a", "c/#", "a", "x", "b/+"]);
         if version.is_v5() {
             let codes: Vec<u8> = codes.iter().map(|code| code.byte()).collect();
+            // 0x11 is No Subscription Existed.
             assert_eq!(codes, [0, 0, 0x11, 0x11, 0]);
         }
         let mut publisher = broker.client(version, "publisher");

@@ -1,5 +1,6 @@
 //! Conformance tests for MQTT over WebSocket. Frames are encoded by hand so that the tests control
-//! their types and boundaries.
+//! their types and boundaries. MQTT packets are recognised by their first byte: 0x20 is CONNACK,
+//! 0x90 SUBACK, 0xd0 PINGRESP and 0xe0 DISCONNECT.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
@@ -156,7 +157,7 @@ fn text_frame_closes_connection() {
     for version in VERSIONS {
         for is_connected in [false, true] {
             // A complete text frame, then the first fragment of one.
-            for opcode in [FINAL | TEXT, TEXT] {
+            for text_frame_first_byte in [FINAL | TEXT, TEXT] {
                 let mut stream = open_websocket(&broker);
                 if is_connected {
                     let frame = client_frame(FINAL | BINARY, &connect_bytes(version));
@@ -167,7 +168,9 @@ fn text_frame_closes_connection() {
                     true => PINGREQ.to_vec(),
                     false => connect_bytes(version),
                 };
-                stream.write_all(&client_frame(opcode, &packet)).unwrap();
+                stream
+                    .write_all(&client_frame(text_frame_first_byte, &packet))
+                    .unwrap();
                 // The packet gets no response: only a close frame or an MQTT 5 DISCONNECT may
                 // follow.
                 while let Some((first_byte, payload)) = receive_frame(&mut stream) {

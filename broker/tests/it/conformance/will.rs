@@ -86,6 +86,7 @@ fn will_is_published_on_protocol_error() {
     let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
         let mut client = broker.connect(&connect_with_will(version, "with-will"));
+        // A PUBLISH with the invalid QoS 3.
         client.send_bytes(&[0x36, 5, 0, 1, b't', 0, 1]);
         client.expect_disconnect(ReasonCode::MalformedPacket);
         watcher.expect_and_ack("will", b"bye");
@@ -148,17 +149,17 @@ fn normal_disconnect_discards_will() {
 /// The will must be discarded whichever the broker reads first.
 fn reconnect_racing_disconnect_discards_will() {
     let broker = TestBroker::with_config(|config| config.threads = 1);
-    let plane = &broker.control_plane;
+    let control_plane = &broker.control_plane;
     let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
         let mut old_connection = broker.connect(&connect_with_will(version, "with-will"));
         let mut new_connection = broker.open_socket(version);
         // Once this client is connected, the broker has also accepted the earlier socket.
         let mut other = broker.client(version, "other");
-        let (proposals, stall_guard) = (plane.proposal_count(), plane.lock_state());
+        let (proposals, stall_guard) = (control_plane.proposal_count(), control_plane.lock_state());
         other.send_subscribe(1, &[("t", SubscriptionOptions::from_qos(QoS::AtMostOnce))]);
         // The broker's only thread now blocks on the stalled control plane and reads no sockets.
-        plane.wait_for_proposals(proposals + 1);
+        control_plane.wait_for_proposals(proposals + 1);
         new_connection.send(&Packet::Connect(Connect::new(version, "with-will")));
         old_connection.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
         drop(stall_guard);
@@ -217,6 +218,7 @@ fn no_will_is_published_without_will_flag() {
         let mut client = broker.open_socket(version);
         client.send_bytes(&connect.encode());
         assert_eq!(client.receive().first_byte, 0x20);
+        // A PINGREQ with a reserved flag set makes the broker close the connection.
         client.send_bytes(&[0xc1, 0]);
         client.expect_closed();
     }
@@ -277,7 +279,7 @@ fn will_waits_for_delay_interval() {
         .connect(&connect_with_delayed_will("with-will", 1, 60))
         .close_without_disconnect();
     expect_will_after_one_second(&mut watcher, since);
-    // The session outlives the will delay.
+    // The session outlives the will delay, so the CONNACK has Session Present set.
     let mut client = broker.open_socket(Version::V5);
     let connack = client.connect(&persistent_connect(Version::V5, "with-will", false));
     assert_eq!(connack.body[0], 1);
@@ -305,6 +307,7 @@ fn delayed_will_is_published_when_session_ends() {
     expect_will_after_one_second(&mut watcher, since);
     let mut client = broker.open_socket(Version::V5);
     let connack = client.connect(&persistent_connect(Version::V5, "with-will", false));
+    // Session Present is clear.
     assert_eq!(connack.body[0], 0);
 }
 
@@ -345,6 +348,7 @@ fn will_user_properties_keep_their_order() {
         &length_prefixed("type"),
         &user_property("z", "last"),
     ]);
+    // Will Flag and Clean Start.
     let connect = RawConnect::new(Version::V5, "with-will").flags(0b0000_0110);
     let connect = connect.will_properties(&mixed_properties);
     let connect =

@@ -124,6 +124,7 @@ fn drain_closes_all_connections_gracefully() {
     let mut publisher = fixture.tcp_client("publisher");
     publisher.publish(&message("a", QoS::AtMostOnce, &[1; 100_000]));
     publisher.expect_nothing_pending();
+    // Dropping the fixture drains the broker: it shuts down gracefully.
     let drain_thread = std::thread::spawn(move || drop(fixture));
     data.expect_message("a", &[1; 100_000]);
     // The control stream ends with a DISCONNECT.
@@ -220,6 +221,7 @@ fn partial_packet_is_discarded_with_its_stream() {
         let stream = connection.open_stream();
         let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
         data.publish(&message("a", QoS::AtLeastOnce, b"x"));
+        // The start of a PUBLISH.
         data.send_bytes(&[0x30, 9, 0, 1, b'a']);
         close(&stream);
         data.expect_closed();

@@ -88,6 +88,7 @@ fn connect_rate_is_limited() {
     for number in 0..25 {
         fixture.client(Version::V5, &format!("client-{number}"));
     }
+    // The first 10 connections pass as a burst; the other 15 take 1.5 seconds.
     assert!(start.elapsed() >= Duration::from_millis(1400));
 }
 
@@ -114,6 +115,7 @@ fn message_rate_limit_spans_all_streams() {
 fn concurrent_streams_are_limited() {
     let fixture = QuicFixture::start();
     let (connection, mut control) = fixture.client(Version::V5, "many");
+    // Together with the control stream, these reach the limit of 64 streams.
     let mut streams: Vec<_> = (0..63).map(|_| connection.open_stream()).collect();
     assert!(connection.try_open_stream().is_none());
     // Finishing streams allows new ones. Stream credit is returned in batches, so finish several.

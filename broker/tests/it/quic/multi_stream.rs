@@ -211,6 +211,7 @@ fn partial_packet_does_not_block_other_streams() {
         &[1; 10_000],
     ))]);
     stalled.send_bytes(&publish[..9_000]);
+    // The control stream also stalls in the middle of a PUBLISH.
     control.send_bytes(&[0x30, 20, 0, 1]);
     for number in 10..30 {
         let mut other = message("a", QoS::ExactlyOnce, &[2; 12_000]);

@@ -25,17 +25,18 @@ fn assert_rejected(fixture: &QuicFixture, bytes: &[u8], reason: ReasonCode) {
     }
 }
 
-fn encode_packet(mqtt_packet: &Packet<'_>) -> Vec<u8> {
+fn encode_packet(packet: &Packet<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    encode(Version::V5, mqtt_packet, &mut bytes);
+    encode(Version::V5, packet, &mut bytes);
     bytes
 }
 
 #[test]
-fn control_packets_on_data_stream_are_protocol_errors() {
+fn connection_level_packets_on_data_stream_are_protocol_errors() {
     let fixture = QuicFixture::start();
     let connect = encode_packet(&Packet::Connect(Connect::new(Version::V5, "again")));
     let disconnect = encode_packet(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+    // The raw packets are PINGREQ, AUTH and the reserved packet type 0.
     for bytes in [&connect[..], &disconnect, &[0xc0, 0], &[0xf0, 0], &[0, 0]] {
         assert_rejected(&fixture, bytes, ReasonCode::ProtocolError);
     }
@@ -59,6 +60,7 @@ fn disconnect_on_data_stream_publishes_will() {
 #[test]
 fn malformed_or_oversized_packet_closes_connection() {
     let fixture = QuicFixture::start();
+    // The Remaining Length is longer than four bytes.
     let malformed = [0x30, 0xff, 0xff, 0xff, 0xff, 1];
     assert_rejected(&fixture, &malformed, ReasonCode::MalformedPacket);
     // The header announces 2 MiB. The broker does not wait for the body.

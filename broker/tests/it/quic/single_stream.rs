@@ -89,6 +89,7 @@ fn alpn_without_mqtt_is_refused() {
     for alpn in [&["h3"][..], &[]] {
         let refusal = fixture.try_open(alpn, TransportConfig::default());
         let refusal = refusal.err().expect("handshake should fail");
+        // 120 is the TLS alert `no_application_protocol`.
         assert!(
             refusal.contains("120") || refusal.contains("no application protocol"),
             "{refusal}"
@@ -150,6 +151,7 @@ fn required_client_certificate_is_enforced() {
     // succeeds.
     let without_certificate = fixture.open();
     let refusal = without_certificate.wait_closed();
+    // 116 is the TLS alert `certificate_required`.
     assert!(
         refusal.contains("116") || refusal.contains("certificate"),
         "{refusal}"

@@ -155,6 +155,7 @@ impl Client {
             body.push(0);
         }
         UnsubscribeFilters::write(filters.iter().copied(), &mut body);
+        // The fixed header of an UNSUBSCRIBE.
         let mut bytes = vec![0xa2, u8::try_from(body.len()).unwrap()];
         bytes.extend(body);
         self.send_bytes(&bytes);

@@ -100,6 +100,7 @@ pub(crate) fn proxy_v1_header() -> Vec<u8> {
     b"PROXY TCP4 192.0.2.7 192.0.2.1 50123 1883\r\n".to_vec()
 }
 
+/// The same addresses and ports as `proxy_v1_header`, in the binary format.
 pub(crate) fn proxy_v2_header() -> Vec<u8> {
     let mut header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c".to_vec();
     header.extend([192, 0, 2, 7, 192, 0, 2, 1, 0xc3, 0xcb, 0x07, 0x5b]);

@@ -1,7 +1,9 @@
 //! An in-memory, single-node `ControlPlane` that stands in for the Raft cluster in broker tests.
 //!
-//! Proposals commit immediately by default. Tests can pause commits and then commit, fail or reject
-//! proposals one by one to force a particular interleaving.
+//! The broker changes the replicated cluster state by proposing commands, and reads it through
+//! `view`. Each commit gets the next revision. Proposals commit immediately by default. Tests can
+//! pause commits and then commit, fail or reject proposals one by one to force a particular
+//! interleaving.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -117,7 +119,7 @@ impl LocalControlPlane {
         self.is_unavailable.store(is_unavailable, Ordering::SeqCst);
     }
 
-    /// Simulates a node that temporarily has no cluster view, such as a core that is rejoining.
+    /// Simulates a node that temporarily has no copy of the cluster state, as while it rejoins.
     pub(crate) fn set_view_hidden(&self, is_view_hidden: bool) {
         self.is_view_hidden.store(is_view_hidden, Ordering::SeqCst);
     }
@@ -195,8 +197,8 @@ impl LocalControlPlane {
         done(Err(Unavailable { reason }));
     }
 
-    /// Rejects the oldest queued proposal, which must be a claim, as if another node owned the
-    /// client ID.
+    /// Rejects the oldest queued proposal, which must be a claim of ownership of a client ID, as if
+    /// another node owned that ID.
     pub(crate) fn reject_next_claim(&self) {
         let (_, done) = self.pop_pending();
         let revision = self.state.lock().unwrap().0.revision();
@@ -218,8 +220,8 @@ impl LocalControlPlane {
         oldest.expect("no proposal is queued")
     }
 
-    /// Restarts the node as incarnation 2 and counts the notices of wills that incarnation 1 left
-    /// to the cluster.
+    /// Simulates a restart, which raises the node's incarnation (its restart counter) to 2. Returns
+    /// the number of wills from before the restart that the cluster then offers it for publishing.
     pub(crate) fn restart_and_count_wills(&self) -> usize {
         let node = NodeId::new(1);
         let member_up = Command::MemberUp {
@@ -275,6 +277,7 @@ fn wait_for_count(expected: usize, current: impl Fn() -> usize) {
     }
 }
 
+/// The cluster's only member: the node that runs the broker.
 fn founder() -> Member {
     Member {
         id: NodeId::new(1),

@@ -1,4 +1,5 @@
-//! An in-memory, single-shard message log that stores messages for persistent sessions in tests.
+//! An in-memory stand-in for the replicated log that stores messages for persistent sessions. The
+//! real log is split into shards; this one has a single shard.
 //!
 //! Writes commit immediately. A read that finds no messages waits for the next write.
 
@@ -25,7 +26,7 @@ struct State {
     sequence: u64,
     /// Whether reads wait for the next write even if there are messages to return.
     is_stalled: bool,
-    /// Number of QoS 2 packet IDs released so far.
+    /// Number of QoS 2 packet IDs that the log no longer needs to remember for deduplication.
     released_id_count: usize,
     messages: Vec<StoredMessage>,
     /// Reads that wait for the next write.
@@ -36,6 +37,7 @@ struct State {
 
 struct StoredMessage {
     offset: Offset,
+    /// The cluster state revision at publish time. Later subscriptions do not receive the message.
     view_revision: Revision,
     topic: String,
     body: Vec<u8>,

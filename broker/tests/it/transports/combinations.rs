@@ -66,8 +66,8 @@ fn input_may_arrive_byte_by_byte() {
         endpoint.0.byte_by_byte = true;
         let mut client = connect_client(endpoint, &format!("client-{index}"));
         client.subscribe_to("own", QoS::AtLeastOnce);
-        client.send(&Packet::Publish(message("own", QoS::AtMostOnce, b"drop")));
-        assert_eq!(client.receive().as_publish().payload, b"drop");
+        client.send(&Packet::Publish(message("own", QoS::AtMostOnce, b"echo")));
+        assert_eq!(client.receive().as_publish().payload, b"echo");
         client.expect_nothing_pending();
     }
 }
@@ -76,6 +76,7 @@ fn input_may_arrive_byte_by_byte() {
 fn burst_to_slow_subscriber_arrives_intact() {
     let ca = TestCa::generate();
     let (_broker, endpoints) = broker_with_all_transports(&ca);
+    // The transports without a PROXY header.
     for endpoint in &endpoints[..4] {
         let mut subscriber = connect_client(endpoint, "subscriber");
         subscriber.subscribe_to("flood", QoS::AtLeastOnce);
@@ -133,6 +134,7 @@ fn stalled_handshake_times_out() {
             .write_all(&connector.proxy_header.clone().unwrap_or_default())
             .unwrap();
         stalled.push(second.try_clone().unwrap());
+        // The start of a TLS ClientHello, an HTTP request or an MQTT CONNECT.
         let partial_handshake: &[u8] = match (&connector.tls, connector.has_websocket) {
             (Some(_), _) => &[22, 3, 1, 1, 0, 1, 0],
             (None, true) => b"GET /mqtt HTTP/1.1\r\nHost: ",

@@ -108,6 +108,7 @@ fn connect_rate_is_limited() {
         client.connect(&Connect::new(Version::V5, &format!("client-{number}")));
     }
     let elapsed = start.elapsed();
+    // The first 10 connections pass as a burst; the other 15 take 1.5 seconds.
     assert!(elapsed >= Duration::from_millis(1400), "{elapsed:?}");
     for client in &mut clients {
         client.expect_nothing_pending();

@@ -1,5 +1,8 @@
 //! Tests of WebSocket framing on an MQTT listener: fragmentation, control frames, close codes and
 //! size limits.
+//!
+//! Raw MQTT packets are identified by their first byte: 0x20 is CONNACK, 0xd0 PINGRESP and 0xe0
+//! DISCONNECT.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -37,7 +40,7 @@ fn encode_all(packets: &[Packet<'_>]) -> Vec<u8> {
 }
 
 fn connect_packet() -> Vec<u8> {
-    encode_all(&[Packet::Connect(Connect::new(Version::V5, "someone"))])
+    encode_all(&[Packet::Connect(Connect::new(Version::V5, "client"))])
 }
 
 /// Opens a WebSocket and completes the MQTT CONNECT handshake on it.
@@ -75,7 +78,7 @@ fn one_packet_may_span_several_frames() {
         let mut web_socket = open(&broker);
         web_socket.max_frame_bytes = frame_bytes;
         let mut client = Client::from_stream(Box::new(web_socket), Version::V5);
-        client.connect(&Connect::new(Version::V5, "someone"));
+        client.connect(&Connect::new(Version::V5, "client"));
         client.subscribe_to("own", QoS::AtMostOnce);
         let payload = vec![7; 3000];
         client.send(&Packet::Publish(message("own", QoS::AtMostOnce, &payload)));
@@ -114,6 +117,7 @@ fn control_frames_may_interleave_with_fragments() {
 fn close_frame_is_echoed_with_its_code() {
     let broker = broker();
     let mut web_socket = open_connected(&broker);
+    // Close code 4000, followed by a reason.
     web_socket.send(true, Opcode::Close, &[0x0f, 0xa0, b'b', b'y', b'e']);
     web_socket.expect_close(CloseCode::new(4000).unwrap());
     let mut web_socket = open_connected(&broker);
@@ -175,6 +179,8 @@ fn fragmented_message_over_the_size_limit_is_refused() {
     let mut web_socket = open_connected(&broker);
     web_socket.send(false, Opcode::Binary, &encode_all(&[Packet::PingReq]));
     assert_eq!(web_socket.receive(), Some((Opcode::Binary, vec![0xd0, 0])));
+    // This final fragment announces exactly the limit of 1,100,000 bytes, so together with the
+    // first fragment the message exceeds it.
     web_socket
         .stream
         .write_all(&[0x80, 0xff, 0, 0, 0, 0, 0, 0x10, 0xc8, 0xe0, 0, 0, 0, 0])
@@ -187,7 +193,7 @@ fn fragmented_message_over_the_size_limit_is_refused() {
 fn websocket_pings_do_not_extend_keep_alive() {
     let broker = broker();
     let mut web_socket = open(&broker);
-    let mut connect = Connect::new(Version::V5, "someone");
+    let mut connect = Connect::new(Version::V5, "client");
     connect.keep_alive_s = 1;
     web_socket.send(
         true,
@@ -212,14 +218,15 @@ fn last_ping_of_an_unread_flood_is_answered() {
     let broker = broker();
     let mut web_socket = open_connected(&broker);
     let stream = web_socket.stream.try_clone().unwrap();
-    let reader = std::thread::spawn(move || {
+    // Delays reading, so that the broker's pongs accumulate.
+    let read_delay = std::thread::spawn(move || {
         std::thread::sleep(std::time::Duration::from_millis(300));
         stream
     });
     for number in 0..20_000_u32 {
         web_socket.send(true, Opcode::Ping, &number.to_be_bytes());
     }
-    drop(reader.join().unwrap());
+    drop(read_delay.join().unwrap());
     loop {
         let (opcode, payload) = web_socket.receive().unwrap();
         assert_eq!(opcode, Opcode::Pong);

@@ -1,6 +1,6 @@
 //! Limits the backlog of offline persistent sessions: beyond `sessions.max_backlog_messages` or
-//! `sessions.max_backlog_bytes`, the oldest messages are dropped by advancing the session's
-//! cursors.
+//! `sessions.max_backlog_bytes`, the oldest messages are dropped by advancing the session's cursors
+//! (its read offsets in the shards of the message log).
 //!
 //! The cluster leader scans the sessions in turn, and caches its counts so that only new messages
 //! need counting. For each session and shard:
@@ -40,8 +40,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The cached size of one session's backlog.
 #[derive(Debug)]
 struct Backlog {
-    /// The session's epoch when it was counted. It changes when the client reconnects or loses
-    /// messages.
+    /// The session's epoch when it was counted: a version that changes when the client reconnects
+    /// or loses messages.
     epoch: Epoch,
     /// Indexed by shard number.
     shards: Vec<ShardBacklog>,
@@ -80,7 +80,7 @@ struct Scanner {
     pass: u64,
 }
 
-/// Enforces the quota while this core is the leader. Runs until its incarnation ends.
+/// Enforces the quota while this core is the leader. Runs until the task is cancelled.
 pub(crate) async fn run(control: Arc<ControlService>) {
     let quota = control.core.config().backlog_quota;
     if quota == BacklogQuota::default() {

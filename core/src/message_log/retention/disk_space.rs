@@ -19,8 +19,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_FAILED_PROBES: u32 = 5;
 
 /// On the leader, clears the full-disk flags of unreachable cores, which would otherwise block
-/// publishers indefinitely. A core that returns raises its flag again. Runs until this core's
-/// incarnation ends.
+/// publishers indefinitely. A core that returns raises its flag again. Runs until the task is
+/// cancelled.
 pub(crate) async fn clear_stale_flags(control: Arc<ControlService>) {
     let mut failed_probes = BTreeMap::<NodeId, u32>::new();
     loop {
@@ -55,7 +55,7 @@ pub(crate) async fn clear_stale_flags(control: Arc<ControlService>) {
     }
 }
 
-/// Raises and clears this core's full-disk flag. Runs until its incarnation ends.
+/// Raises and clears this core's full-disk flag. Runs until the task is cancelled.
 pub(crate) async fn monitor(control: Arc<ControlService>) {
     let Some(min_free_bytes) = control.core.config().min_free_disk else {
         return;

@@ -1,5 +1,5 @@
-//! Reclaims disk space on each replica of a message log shard by purging trimmed entries from its
-//! Raft log.
+//! Reclaims disk space on each replica of a message log shard by purging its Raft log up to the
+//! *purge point*, before which all messages have been trimmed (are no longer needed).
 
 use std::sync::{Arc, RwLock};
 

@@ -1,6 +1,7 @@
-//! Trims a message log shard, on that shard's leader. The trim offset follows the slowest session
-//! cursor, unless `sessions.max_log_bytes` or `sessions.max_message_age` forces it further, in
-//! which case sessions lose messages.
+//! Trims a message log shard, on that shard's leader: advances the *trim offset*, before which
+//! messages are discarded. It follows the slowest session's cursor (read offset), unless
+//! `sessions.max_log_bytes` or `sessions.max_message_age` forces it further, in which case sessions
+//! lose messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,10 +34,11 @@ const MAX_SCANNED_SESSIONS: usize = 1_000;
 const SCAN_TIME_LIMIT: Duration = Duration::from_millis(200);
 /// Bounds the time spent counting lost messages, because trimming waits for it.
 const LOSS_COUNT_TIME_LIMIT: Duration = Duration::from_secs(1);
+/// The `BlockedCursors` cache is cleared when it grows beyond this size.
 const MAX_BLOCKED_CURSORS: usize = 100_000;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Trims the shard while this core leads it. Runs until this core's incarnation ends.
+/// Trims the shard while this core leads it. Runs until the task is cancelled.
 pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     let config = control.core.config();
     let (max_age, Some(max_bytes)) = (config.max_message_age, config.max_log_bytes) else {
@@ -123,7 +125,7 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
 }
 
 /// Cursors known to point at a message that their session needs. They are not scanned again until
-/// the session's epoch or cursor changes.
+/// the cursor or the session's epoch (which changes on reconnect) changes.
 type BlockedCursors = BTreeMap<ClientId, (Epoch, Offset)>;
 
 /// Advances the cursors of lagging offline sessions to their first matching message, so that they

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// A node that holds no messages loses its keys after this long without a poll.
 const CONSUMER_EXPIRY: Duration = Duration::from_secs(2);
 
-/// Empty if the group's strategy has no affinity.
+/// The consuming nodes of one shared subscription. Empty if its strategy has no affinity.
 #[derive(Default)]
 pub(crate) struct Consumers {
     last_poll: BTreeMap<NodeId, Instant>,
@@ -84,13 +84,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silent_node_expires_unless_busy() {
-        let [active, silent] = [1, 2].map(NodeId::new);
+    fn idle_node_expires_unless_busy() {
+        let [active, idle] = [1, 2].map(NodeId::new);
         let (start, end) = (Offset::default(), Offset::new(9));
         let now = Instant::now();
         let later = now + CONSUMER_EXPIRY;
         let mut consumers = Consumers::default();
-        consumers.refresh(silent, now);
+        consumers.refresh(idle, now);
         consumers.refresh(active, later);
         consumers.expire(later, |_| true);
         assert_eq!(consumers.advance(active, end), start);

@@ -41,7 +41,7 @@ pub(crate) struct GroupDeliveryState {
     filters: FilterSet,
     /// The cluster revision at which the group was created. Messages routed earlier are skipped.
     created_revision: Revision,
-    /// The incarnation and sequence number of each node's latest fetch.
+    /// The incarnation (run counter) and sequence number of each node's latest fetch.
     latest_fetch: BTreeMap<NodeId, (Incarnation, u64)>,
     /// After a leader change, dispatch waits until all member nodes have reported what they hold,
     /// or until this deadline. `None` once dispatch has started.
@@ -52,6 +52,7 @@ pub(crate) struct GroupDeliveryState {
     inherited_end: Offset,
     /// Every message before this offset has been dispatched.
     next: Offset,
+    /// The nodes among which messages are partitioned, if the group uses affinity keys.
     consumers: Consumers,
     /// Unacknowledged messages and the nodes that hold them.
     in_flight: BTreeMap<Offset, Origin>,
@@ -166,8 +167,9 @@ impl GroupDeliveryState {
             .iter()
             .filter(|offset| **offset < log_end);
         let held: BTreeSet<Offset> = held.copied().collect();
-        let has_released =
-            self.requeue(|offset, owner| owner.node == holder.node && !held.contains(&offset));
+        let has_released = self.requeue(|offset, current_holder| {
+            current_holder.node == holder.node && !held.contains(&offset)
+        });
         for offset in held {
             if offset < self.recalled_before {
                 continue;
@@ -181,7 +183,10 @@ impl GroupDeliveryState {
         if request.fetch.affinity.is_none() {
             self.consumers.remove(holder.node);
         } else if request.fetch.capacity > 0
-            || self.in_flight.values().any(|owner| *owner == holder)
+            || self
+                .in_flight
+                .values()
+                .any(|current_holder| *current_holder == holder)
         {
             self.consumers.refresh(holder.node, Instant::now());
         }
@@ -235,7 +240,11 @@ impl GroupDeliveryState {
     /// Where to scan for the polling node, and whether the scan is for redeliveries. `None` while
     /// the group is too far ahead of its oldest unacknowledged message.
     pub(crate) fn scan_start(&mut self, request: &GroupFetchRequest) -> Option<(Offset, bool)> {
-        let is_busy = |node| self.in_flight.values().any(|owner| owner.node == node);
+        let is_busy = |node| {
+            self.in_flight
+                .values()
+                .any(|current_holder| current_holder.node == node)
+        };
         self.consumers.expire(Instant::now(), is_busy);
         Some(match self.group_scan_start(&request.fetch.in_flight)? {
             (from, false) => (from.max(self.consumers.cursor(request.origin.node)), false),
@@ -443,7 +452,7 @@ mod tests {
         };
         let mut candidates = MessageBatchWriter::default();
         for position in from.get()..log_end {
-            let content = Record {
+            let record = Record {
                 qos: QoS::AtLeastOnce,
                 retain: false,
                 publisher: Some(ClientHash(position)),
@@ -456,7 +465,7 @@ mod tests {
                 view_revision: Revision::new(if position % 3 == 0 { 2 } else { 4 }),
                 time: Timestamp::default(),
                 topic: "t",
-                body: &content.to_bytes(),
+                body: &record.to_bytes(),
             });
         }
         let assigned = state.assign(&candidates.finish(offset(log_end)), is_redelivery, request);

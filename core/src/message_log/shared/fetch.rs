@@ -1,5 +1,6 @@
-//! Serves fetches for shared subscriptions (*groups*). The shard's leader assigns messages to the
-//! nodes that have members and checkpoints each group's cursor to the cluster state; other cores
+//! Serves fetches for shared subscriptions (*groups*) from the message log. The shard's leader
+//! assigns messages to the nodes that have subscribers in a group, and checkpoints each group's
+//! cursor (the offset before which all messages are acknowledged) to the cluster state. Other cores
 //! forward fetches to it.
 
 use std::collections::BTreeSet;
@@ -79,7 +80,8 @@ async fn confirm_leadership(shard: &Shard) -> Result<(), FeedRefusal> {
     }
 }
 
-/// Applies the node's report, then long-polls for messages to assign to it.
+/// Applies the acks and in-flight offsets that the node reports, then long-polls for messages to
+/// assign to it.
 async fn serve_as_leader(
     control: &ControlService,
     shard: &Shard,
@@ -229,7 +231,7 @@ async fn scan_and_assign(
 }
 
 /// On the shard's leader, periodically requeues the messages of nodes that are down and checkpoints
-/// the group cursors. Runs until this core's incarnation ends.
+/// the group cursors. Runs until the task is cancelled.
 pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     loop {
         tokio::time::sleep(CHECKPOINT_INTERVAL).await;
@@ -251,6 +253,7 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
             });
             origins.collect::<BTreeSet<Origin>>()
         });
+        // The cluster state stores a group's cursor like a session's, under a reserved client ID.
         let mut cursors: Vec<(ClientId, Offset)> = Vec::new();
         let (mut checkpointed, mut bytes) = (Vec::new(), 0);
         for (group, handle) in groups {

@@ -1,5 +1,6 @@
-//! Tests of both sides of admission: which candidates a core admits, and which responses a joining
-//! node accepts.
+//! Tests of both sides of admission, in which a core (Raft member) verifies a joining node's token
+//! and issues its certificate: which candidates a core admits, and which responses a joining node
+//! accepts.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -45,6 +46,7 @@ struct PresentedCredentials<'a> {
     signer: &'a NodeKey,
 }
 
+/// Sends an admission request to `seed` as the candidate with node ID 9.
 async fn send_request(
     seed: &TestMachine,
     credentials: PresentedCredentials<'_>,
@@ -60,7 +62,7 @@ async fn send_request(
         protocols: PROTOCOLS,
         candidate: Candidate {
             id: NodeId::new(9),
-            name: NodeName::new("guest@127.0.0.1").unwrap(),
+            name: NodeName::new("joiner@127.0.0.1").unwrap(),
             roles: Roles::Core,
             key: *credentials.key.public().bytes(),
             addresses: vec![free_address().to_string()],
@@ -82,7 +84,7 @@ async fn send_request(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_id_is_bound_to_its_key() {
-    let seed = TestMachine::new("host");
+    let seed = TestMachine::new("seed");
     let member = start_single_node(&seed).await;
     let (first_token, second_token) = (
         create_core_token(&member).await,
@@ -117,7 +119,7 @@ async fn node_id_is_bound_to_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_cores_requires_a_valid_token() {
-    let (seed, other) = (TestMachine::new("host"), TestMachine::new("other"));
+    let (seed, other) = (TestMachine::new("seed"), TestMachine::new("other"));
     let member = start_single_node(&seed).await;
     let node = start_and_join(&other, &seed, &member).await;
     let token = create_core_token(&member).await;
@@ -159,10 +161,10 @@ impl Serve for FakeAdmissionService {
         let response = match AdmissionRequest::decode(&request).unwrap() {
             AdmissionRequest::ListCores(_) => AdmissionResponse::Cores(KnownCores {
                 cluster: CLUSTER,
-                cluster_name: ClusterName::new("script").unwrap(),
+                cluster_name: ClusterName::new("fake").unwrap(),
                 cores: vec![PeerHint {
                     node: NodeId::new(1),
-                    name: NodeName::new("script@127.0.0.1").unwrap(),
+                    name: NodeName::new("fake@127.0.0.1").unwrap(),
                     addresses: vec![free_address().to_string()],
                     incarnation: Incarnation::new(1),
                 }],
@@ -206,7 +208,7 @@ async fn start_fake_node(
             cluster: CLUSTER,
             node,
             incarnation: Incarnation::new(1),
-            name: NodeName::new("script@127.0.0.1").unwrap(),
+            name: NodeName::new("fake@127.0.0.1").unwrap(),
             roles,
             addresses: vec![address.to_string()],
             version: String::from("test"),
@@ -227,6 +229,7 @@ async fn start_fake_node(
     (transport.unwrap(), options)
 }
 
+/// A replicant only follows the cluster state, and cannot admit nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn join_sends_no_credentials_to_a_replicant() {
     let authority = CertificateAuthority::generate(CLUSTER, 1, SystemClock.now()).unwrap();
@@ -235,7 +238,7 @@ async fn join_sends_no_credentials_to_a_replicant() {
         make_admitted: Box::new(|_| panic!("the replicant received an admission request")),
     };
     let (transport, options) = start_fake_node(&authority, Roles::Replicant, service).await;
-    let node = start_single_node(&TestMachine::new("guest")).await;
+    let node = start_single_node(&TestMachine::new("joiner")).await;
     let core = options.core.clone();
     node.join(options).await.unwrap();
     let error = wait_for_outcome(&node).await.unwrap_err();
@@ -283,7 +286,7 @@ async fn joiner_rejects_invalid_admission_responses() {
             }),
         };
         let (transport, options) = start_fake_node(&authority, Roles::Core, service).await;
-        let machine = TestMachine::new("guest");
+        let machine = TestMachine::new("joiner");
         let node = start_single_node(&machine).await;
         let before = node.identity().state;
         node.join(options).await.unwrap();
@@ -310,7 +313,7 @@ fn valid_admission(authority: &CertificateAuthority, candidate: &Candidate) -> A
     let key = NodePublicKey::new(candidate.key);
     Admitted {
         cluster: CLUSTER,
-        cluster_name: ClusterName::new("script").unwrap(),
+        cluster_name: ClusterName::new("fake").unwrap(),
         election_slot: Some(1),
         certificate: issue_certificate(authority, candidate.id, &key),
         authorities: vec![(1, authority.certificate().to_vec())],

@@ -1,8 +1,8 @@
-//! Tests of bootstrap: new cores discover each other and form exactly one cluster, or join an
-//! existing one.
+//! Tests of bootstrap: new cores (Raft members) discover each other and form exactly one cluster,
+//! or join an existing one.
 //!
-//! Each core *promises* to one founder, which then *claims* the cluster ID with the discovery
-//! backend before it forms the cluster.
+//! One core, the *founder*, proposes a cluster, and the others durably *promise* to join it. The
+//! founder then *claims* the cluster ID with the discovery backend before it forms the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ fn create_machines(count: usize) -> Vec<Arc<TestMachine>> {
         .map(|index| TestMachine::new(&format!("c{index}")))
         .collect();
     for machine in &machines {
-        machine.set_cluster_name("many");
+        machine.set_cluster_name("shared");
         machine.use_shared_cookie();
     }
     machines

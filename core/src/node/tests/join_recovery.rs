@@ -11,7 +11,7 @@ use crate::{FaultPoint, JoinError, JoinOptions, OperationError, Phase};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_resumes_after_disk_failure_and_token_revocation() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     let token = admit_then_fail_disk(&joiner, &seed, &member).await;
     member.revoke_token(token.id).await.unwrap();
@@ -25,7 +25,7 @@ async fn join_resumes_after_disk_failure_and_token_revocation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_resumes_after_the_seed_core_leaves() {
-    let [first_machine, second_machine, joiner] = ["one", "two", "guest"].map(TestMachine::new);
+    let [first_machine, second_machine, joiner] = ["one", "two", "joiner"].map(TestMachine::new);
     let first = start_single_node(&first_machine).await;
     let second = start_and_join(&second_machine, &first_machine, &first).await;
     admit_then_fail_disk(&joiner, &first_machine, &first).await;
@@ -42,7 +42,7 @@ async fn join_resumes_after_the_seed_core_leaves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_join_accepts_a_new_core_address() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     admit_then_fail_disk(&joiner, &seed, &member).await;
     member.shutdown().await;
@@ -68,7 +68,7 @@ async fn pending_join_accepts_a_new_core_address() {
 /// was just written to it.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_written_during_join_needs_operator_to_allow_wipe() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     let node = start_single_node(&joiner).await;
     let (was_admitted, resume) = joiner.pause_at(FaultPoint::JoinAdmitted);
@@ -76,8 +76,8 @@ async fn data_written_during_join_needs_operator_to_allow_wipe() {
     node.join(options.clone()).await.unwrap();
     was_admitted.await;
     let setting = Command::SetSetting {
-        key: String::from("here"),
-        value: String::from("first"),
+        key: String::from("key"),
+        value: String::from("written during the join"),
     };
     node.core().unwrap().propose(setting).await.unwrap();
     resume.send(()).unwrap();

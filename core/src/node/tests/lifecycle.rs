@@ -1,5 +1,5 @@
-//! Tests of lifecycle edge cases: cancelled and refused joins, lost or restored data, a changed
-//! cluster name, and shutdown.
+//! Tests of a core node's lifecycle edge cases: cancelled and refused joins, lost or restored data,
+//! a changed cluster name, and shutdown. `joiner` is the machine that joins the cluster of `seed`.
 
 use quorate_model::cluster::member::Roles;
 
@@ -11,7 +11,7 @@ use crate::{JoinError, LeaveError, MembershipState, NodeError, OperationError, P
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leave_cancels_an_unanswered_join() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     admit_then_fail_disk(&joiner, &seed, &member).await;
     member.shutdown().await;
@@ -19,7 +19,10 @@ async fn leave_cancels_an_unanswered_join() {
     assert_eq!(node.phase(), Phase::Joining);
     node.leave().await.unwrap();
     let message = wait_for_outcome(&node).await.unwrap();
-    assert!(message.contains("force-leave guest@127.0.0.1"), "{message}");
+    assert!(
+        message.contains("force-leave joiner@127.0.0.1"),
+        "{message}"
+    );
     assert_eq!(joiner.stored_identity().pending_join, None);
     assert_eq!(node.phase(), Phase::Member);
     assert_eq!(member_names(&node), [joiner.name()]);
@@ -28,7 +31,7 @@ async fn leave_cancels_an_unanswered_join() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unpromoted_node_can_leave_an_unreachable_cluster() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     admit_then_fail_disk(&joiner, &seed, &member).await;
     member.shutdown().await;
@@ -53,7 +56,7 @@ async fn unpromoted_node_can_leave_an_unreachable_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_removed_while_joining_reports_it_and_cannot_reuse_its_token() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     let token = admit_then_fail_disk(&joiner, &seed, &member).await;
     member.force_leave(joiner.name()).await.unwrap();
@@ -79,7 +82,7 @@ async fn node_removed_while_joining_reports_it_and_cannot_reuse_its_token() {
 /// The node may already have voted, and must not vote twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_node_with_lost_store_refuses_to_start() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     admit_then_fail_disk(&joiner, &seed, &member).await;
     joiner.apply_failed_write();
@@ -89,11 +92,12 @@ async fn joining_node_with_lost_store_refuses_to_start() {
     member.shutdown().await;
 }
 
-/// A restored log may lack acknowledged entries. Every start increments the incarnation, so only
-/// the first start may contact the cluster; later ones could catch up and be accepted.
+/// A restored log may lack acknowledged entries. The cluster detects the restore by the outdated
+/// incarnation (start counter). The node must then refuse to start, or repeated starts would raise
+/// the counter until the cluster accepted it.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_restored_from_backup_stops_permanently() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     start_and_join(&joiner, &seed, &member)
         .await
@@ -118,11 +122,12 @@ async fn node_restored_from_backup_stops_permanently() {
     member.shutdown().await;
 }
 
+/// A replicant (a node that is not a Raft member) does not support the `join` operation.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_cannot_be_joined_manually() {
     let (seed, joiner) = (
-        TestMachine::new("host"),
-        TestMachine::with_roles("guest", Roles::Replicant),
+        TestMachine::new("seed"),
+        TestMachine::with_roles("joiner", Roles::Replicant),
     );
     let member = start_single_node(&seed).await;
     let node = joiner.start().await;
@@ -134,10 +139,11 @@ async fn replicant_cannot_be_joined_manually() {
     member.shutdown().await;
 }
 
-/// Stale peer hints would be dialled at every start.
+/// Peer hints are the stored addresses of the other cores. Stale ones would be dialled at every
+/// start.
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_hint_is_dropped_when_the_peer_leaves() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     let node = start_and_join(&joiner, &seed, &member).await;
     let peer_count =
@@ -155,7 +161,7 @@ async fn peer_hint_is_dropped_when_the_peer_leaves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_cluster_name_is_rejected_at_startup() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     let node = start_and_join(&joiner, &seed, &member).await;
     node.shutdown().await;
@@ -164,14 +170,14 @@ async fn changed_cluster_name_is_rejected_at_startup() {
         machine.set_cluster_name("other");
         let error = machine.try_start().await.unwrap_err().to_string();
         assert!(
-            error.contains("cluster host") && error.contains("cluster.name is other"),
+            error.contains("cluster seed") && error.contains("cluster.name is other"),
             "{error}"
         );
     }
     // A joined node accepts both its originally configured name and the cluster's actual name.
-    seed.set_cluster_name("host");
+    seed.set_cluster_name("seed");
     let member = seed.start().await;
-    for name in ["guest", "host"] {
+    for name in ["joiner", "seed"] {
         joiner.set_cluster_name(name);
         joiner.start().await.shutdown().await;
     }
@@ -181,7 +187,7 @@ async fn changed_cluster_name_is_rejected_at_startup() {
 /// Publishers to the node's clients then need not wait for its lease to expire.
 #[tokio::test(flavor = "multi_thread")]
 async fn core_with_clients_marks_itself_down_on_shutdown() {
-    let [seed, joiner] = ["host", "guest"].map(|name| TestMachine::with_roles(name, Roles::Both));
+    let [seed, joiner] = ["seed", "joiner"].map(|name| TestMachine::with_roles(name, Roles::Both));
     let member = start_single_node(&seed).await;
     let other = start_and_join(&joiner, &seed, &member).await;
     let count_up = || {

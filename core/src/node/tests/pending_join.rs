@@ -1,5 +1,5 @@
-//! Tests of a pending join: the operator corrects its address or disconnects, or the wrong cluster
-//! responds.
+//! Tests of a node whose request to join a cluster is still pending: the operator corrects the
+//! address or disconnects, or the wrong cluster responds.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -14,7 +14,7 @@ use crate::JoinOptions;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_join_request_corrects_an_unreachable_address() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     let node = start_single_node(&joiner).await;
     let reachable = join_options(&seed, create_core_token(&member).await);
@@ -33,7 +33,7 @@ async fn second_join_request_corrects_an_unreachable_address() {
 /// Uses a single-threaded runtime, so that the join task cannot run before its caller is dropped.
 #[tokio::test]
 async fn join_completes_after_its_caller_is_dropped() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     let node = start_single_node(&joiner).await;
     let options = join_options(&seed, create_core_token(&member).await);
@@ -51,14 +51,14 @@ async fn join_completes_after_its_caller_is_dropped() {
     member.shutdown().await;
 }
 
-/// This can happen when a deployment template gives every node the same cookie, and a core that
-/// lost its disk forms a new cluster at its old address.
+/// This can happen when a deployment template gives every node the same cookie (shared join
+/// secret), and a core that lost its disk forms a new cluster at its old address.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
     let (seed, joiner, impostor_machine) = (
-        TestMachine::new("host"),
-        TestMachine::new("guest"),
-        TestMachine::new("double"),
+        TestMachine::new("seed"),
+        TestMachine::new("joiner"),
+        TestMachine::new("impostor"),
     );
     for machine in [&seed, &joiner, &impostor_machine] {
         machine.set_cluster_name("template");

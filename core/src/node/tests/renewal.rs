@@ -1,5 +1,5 @@
-//! Tests of time-dependent behaviour: certificate renewal, CA rotation, and cluster time when a
-//! node's clock is wrong.
+//! Tests of time-dependent behaviour: certificate renewal, CA rotation, and cluster time (the
+//! timestamps of Raft entries) when a node's clock is wrong.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{FaultPoint, Phase, QueryError};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_renewed_before_they_expire() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     let node = start_and_join(&joiner, &seed, &member).await;
     let issued_at = |machine: &TestMachine| {
@@ -48,7 +48,7 @@ async fn certificates_are_renewed_before_they_expire() {
 /// The other core is down, so there is no quorum, and both certificates have expired.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_is_renewed_without_a_quorum() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     start_and_join(&joiner, &seed, &member)
         .await
@@ -91,10 +91,11 @@ async fn certificate_is_renewed_without_a_quorum() {
 /// The new node's certificate is from the old CA, so removing that CA would lock the node out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn admission_racing_ca_removal_keeps_the_old_ca() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
-    member.rotate_authority().await.unwrap();
-    // Wait for the report that `finish_rotation` checks. The certificate is stored before that.
+    member.rotate_ca().await.unwrap();
+    // Wait until the node reports a certificate from the second CA. `finish_ca_rotation` checks
+    // that report, which lags behind the stored certificate.
     let renewed = async {
         loop {
             let status = member.status().await.unwrap();
@@ -109,7 +110,7 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     let (was_reached, resume) = seed.pause_at(FaultPoint::AuthorityUnneeded);
     let finish_task = tokio::spawn({
         let member = member.clone();
-        async move { member.finish_rotation().await }
+        async move { member.finish_ca_rotation().await }
     });
     was_reached.await;
     admit_then_fail_disk(&joiner, &seed, &member).await;
@@ -122,7 +123,7 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     let node = joiner.start().await;
     wait_until("the join completes", || node.phase() == Phase::Member).await;
     let finished = async {
-        while let Err(error) = member.finish_rotation().await {
+        while let Err(error) = member.finish_ca_rotation().await {
             assert!(
                 matches!(error, QueryError::OldCaStillNeeded { .. }),
                 "{error}"
@@ -159,7 +160,7 @@ async fn cluster_time_advances_after_clock_is_set_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_time_ignores_leader_clock_that_is_days_ahead() {
-    let (seed, joiner) = (TestMachine::new("host"), TestMachine::new("guest"));
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     let node = start_and_join(&joiner, &seed, &member).await;
     seed.advance_days(2);

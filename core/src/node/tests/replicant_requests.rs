@@ -1,5 +1,6 @@
-//! Tests which requests a core accepts from a replicant, using a raw transport in place of a real
-//! replicant so that it can break the rules.
+//! Tests which requests a core (Raft member) accepts from a replicant (a node that serves MQTT
+//! clients and proposes its changes through a core). A raw transport stands in for the replicant,
+//! so that it can break the rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,7 @@ async fn admit_fake_replicant(seed: &TestMachine, member: &Node) -> Transport {
     let (token, _) = token.await.unwrap();
     let (environment, config) = (Environment::system(1), TransportConfig::default());
     let (address, key) = (free_address(), NodeKey::generate().unwrap());
-    let name = NodeName::new("guest@127.0.0.1").unwrap();
+    let name = NodeName::new("joiner@127.0.0.1").unwrap();
     let candidate = Candidate {
         id: REPLICANT,
         name: name.clone(),
@@ -118,6 +119,7 @@ fn encode_proposal(node: NodeId, incarnation: u64, sequence: u64, command: Comma
     FeedRequest::Propose { request }.encode()
 }
 
+/// The command with which a node announces its incarnation, a counter of its restarts.
 fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
@@ -128,18 +130,18 @@ fn member_up(incarnation: u64) -> Command {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
-    let seed = TestMachine::new("host");
+    let seed = TestMachine::new("seed");
     let member = start_single_node(&seed).await;
     let replicant = admit_fake_replicant(&seed, &member).await;
-    let core = member.identity().membership().unwrap().node;
+    let core_id = member.identity().membership().unwrap().node;
     let call = async |request: Vec<u8>| {
-        let response = replicant.call(core, Service::Feed, request.into(), CALL_TIMEOUT);
+        let response = replicant.call(core_id, Service::Feed, request.into(), CALL_TIMEOUT);
         FeedResponse::decode(&response.await.unwrap()).unwrap()
     };
     let propose = async |node, command| call(encode_proposal(node, 1, 1, command)).await;
     let filter = TopicFilter::new("t").unwrap();
-    let impersonation = propose(core, Command::AddRoute { filter }).await;
-    let core_only_command = propose(REPLICANT, Command::RemoveMember { node: core }).await;
+    let impersonation = propose(core_id, Command::AddRoute { filter }).await;
+    let core_only_command = propose(REPLICANT, Command::RemoveMember { node: core_id }).await;
     for response in [impersonation, core_only_command] {
         let is_refused = matches!(
             response,
@@ -147,7 +149,7 @@ async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
         );
         assert!(is_refused, "{response:?}");
     }
-    let malformed = call(b"no request".to_vec()).await;
+    let malformed = call(b"not a request".to_vec()).await;
     assert!(matches!(
         malformed,
         FeedResponse::Refused(FeedRefusal::Malformed { .. })
@@ -157,17 +159,17 @@ async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
     member.shutdown().await;
 }
 
-/// A response may be lost after the request took effect. Applying the claim again would reject it,
-/// so a retry must get the original response.
+/// A response may be lost after the request took effect. A second claim of the same client ID would
+/// be rejected, so a retry must get the original response.
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_proposal_gets_the_original_response() {
-    let seed = TestMachine::new("host");
+    let seed = TestMachine::new("seed");
     let member = start_single_node(&seed).await;
     let replicant = admit_fake_replicant(&seed, &member).await;
-    let core = member.identity().membership().unwrap().node;
+    let core_id = member.identity().membership().unwrap().node;
     let propose = async |sequence, command| {
         let request = encode_proposal(REPLICANT, 1, sequence, command);
-        let response = replicant.call(core, Service::Feed, request.into(), CALL_TIMEOUT);
+        let response = replicant.call(core_id, Service::Feed, request.into(), CALL_TIMEOUT);
         match FeedResponse::decode(&response.await.unwrap()).unwrap() {
             FeedResponse::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
             other => panic!("{other:?}"),
@@ -196,12 +198,12 @@ async fn retried_proposal_gets_the_original_response() {
 /// A connection may outlive the incarnation that opened it.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_from_old_incarnation_is_refused() {
-    let seed = TestMachine::new("host");
+    let seed = TestMachine::new("seed");
     let member = start_single_node(&seed).await;
     let replicant = admit_fake_replicant(&seed, &member).await;
-    let core = member.identity().membership().unwrap().node;
+    let core_id = member.identity().membership().unwrap().node;
     let call = async |request: Vec<u8>| {
-        let response = replicant.call(core, Service::Feed, request.into(), CALL_TIMEOUT);
+        let response = replicant.call(core_id, Service::Feed, request.into(), CALL_TIMEOUT);
         FeedResponse::decode(&response.await.unwrap()).unwrap()
     };
     let from_new_incarnation = call(encode_proposal(REPLICANT, 2, 1, member_up(2))).await;
@@ -236,6 +238,7 @@ fn claim_session(client: &ClientId) -> Command {
     }
 }
 
+/// `epoch` is the one returned when the session was claimed; it proves ownership.
 fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
     let subscription = Subscription {
         filter: TopicFilter::new(filter).unwrap(),
@@ -261,13 +264,13 @@ fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
 /// trim the log, write as another node or read for sessions that it does not own.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_has_limited_access_to_the_message_log() {
-    let seed = TestMachine::new("host");
+    let seed = TestMachine::new("seed");
     let member = start_single_node(&seed).await;
     let replicant = admit_fake_replicant(&seed, &member).await;
-    let core = member.identity().membership().unwrap().node;
+    let core_id = member.identity().membership().unwrap().node;
     let propose_to_cluster = async |sequence, command| {
         let request = encode_proposal(REPLICANT, 1, sequence, command);
-        let response = replicant.call(core, Service::Feed, request.into(), CALL_TIMEOUT);
+        let response = replicant.call(core_id, Service::Feed, request.into(), CALL_TIMEOUT);
         match FeedResponse::decode(&response.await.unwrap()).unwrap() {
             FeedResponse::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
             other => panic!("{other:?}"),
@@ -284,10 +287,10 @@ async fn replicant_has_limited_access_to_the_message_log() {
     assert!(matches!(replies[..], [Reply::Subscribed { .. }]));
     let call = async |request: LogRequest| {
         let request = request.encode().into();
-        let response = replicant.call(core, Service::Log, request, CALL_TIMEOUT);
+        let response = replicant.call(core_id, Service::Log, request, CALL_TIMEOUT);
         LogResponse::decode(&response.await.unwrap()).unwrap()
     };
-    let propose = async |node, sequence, command| {
+    let propose_to_log = async |node, sequence, command| {
         let request = wire::encode_request(&Request {
             origin: Origin {
                 node,
@@ -304,7 +307,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
             messages.add(&StoredMessage {
                 id: None,
                 topic,
-                body: b"rest",
+                body: b"body",
             });
         }
         Command::Append {
@@ -315,7 +318,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
     // Retry until the message log is open.
     let append_command = append(&["wanted/1", "unwanted", "wanted/2"]);
     while !matches!(
-        propose(REPLICANT, 1, append_command.clone()).await,
+        propose_to_log(REPLICANT, 1, append_command.clone()).await,
         LogResponse::Proposed { .. }
     ) {}
     let trim = Command::Trim {
@@ -324,8 +327,8 @@ async fn replicant_has_limited_access_to_the_message_log() {
         ended_sessions: Vec::new(),
     };
     for response in [
-        propose(core, 1, append(&["a"])).await,
-        propose(REPLICANT, 2, trim).await,
+        propose_to_log(core_id, 1, append(&["a"])).await,
+        propose_to_log(REPLICANT, 2, trim).await,
     ] {
         let is_refused = matches!(
             response,

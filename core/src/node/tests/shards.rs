@@ -1,5 +1,5 @@
-//! Tests of the message log's shards (one Raft group each) as cores join, leave, restart and run
-//! out of disk space.
+//! Tests of the message log, which stores messages for persistent sessions in shards of one Raft
+//! group each, as cores join, leave, restart and run out of disk space.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ const SHARD_COUNT: usize = 2;
 fn shards(node: &Node) -> Vec<TestShard> {
     node.inner
         .active_member()
-        .map_or_else(Vec::new, |life| life.shards.all())
+        .map_or_else(Vec::new, |active| active.shards.all())
 }
 
 /// Waits until every node is a voter in every shard, and every shard has a leader.
@@ -87,7 +87,8 @@ async fn write(shard: &TestShard, topics: &[&str]) {
     assert!(matches!(replies.replies[..], [Reply::Appended { .. }]));
 }
 
-/// Reads the topics in this replica from offset `from` on, filtering out `unwanted`.
+/// Reads the topics in this replica from offset `from` on, one message at a time, skipping the
+/// topic `unwanted`.
 fn read_topics(shard: &TestShard, from: u64) -> Vec<String> {
     let (mut topics, mut next) = (Vec::new(), Offset::new(from));
     while let Some(chunk) = shard.read(next, 1).unwrap() {
@@ -104,8 +105,9 @@ fn read_topics(shard: &TestShard, from: u64) -> Vec<String> {
     topics
 }
 
-/// A read stops at messages that were written under a newer revision than the reader has applied,
-/// instead of filtering them out with outdated subscriptions.
+/// Each message records the revision of the cluster state under which it was routed, here 5. A read
+/// stops at messages with a newer revision than the reader has applied, instead of filtering them
+/// out with outdated subscriptions.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_stops_at_messages_newer_than_the_readers_revision() {
     let node = start_single_node(&TestMachine::new("one")).await;
@@ -117,9 +119,9 @@ async fn read_stops_at_messages_newer_than_the_readers_revision() {
     })
     .await;
     let chunk = shard.read(Offset::new(0), 1).unwrap().unwrap();
-    let count_and_next_offset = |revision, limit| {
+    let count_and_next_offset = |revision, max_bytes| {
         let batch = chunk
-            .select(Revision::new(revision), limit, |_| true)
+            .select(Revision::new(revision), max_bytes, |_| true)
             .unwrap();
         (batch.messages().count(), batch.next.get())
     };
@@ -153,7 +155,7 @@ fn leader_index(nodes: &[Node], shard: usize) -> usize {
 async fn messages_outlive_the_leader_of_their_shard() {
     let machines = ["one", "two", "three"].map(TestMachine::new);
     let node1 = start_single_node(&machines[0]).await;
-    write(&shards(&node1)[0], &["alone"]).await;
+    write(&shards(&node1)[0], &["single core"]).await;
     let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
     let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
     let mut nodes = vec![node1, node2, node3];
@@ -161,19 +163,19 @@ async fn messages_outlive_the_leader_of_their_shard() {
     for (node, topic) in nodes.iter().zip(["a", "b", "c"]) {
         write(&shards(node)[0], &[topic, "once", "unwanted"]).await;
     }
-    write(&shards(&nodes[0])[1], &["elsewhere"]).await;
+    write(&shards(&nodes[0])[1], &["other shard"]).await;
     let all_nodes = nodes.iter().collect::<Vec<_>>();
-    wait_for_topics(&all_nodes, 0, 0, &["alone", "a", "once", "b", "c"]).await;
+    wait_for_topics(&all_nodes, 0, 0, &["single core", "a", "once", "b", "c"]).await;
     wait_for_topics(&all_nodes, 0, 4, &["b", "c"]).await;
-    wait_for_topics(&all_nodes, 1, 0, &["elsewhere"]).await;
+    wait_for_topics(&all_nodes, 1, 0, &["other shard"]).await;
 
     let stopped_index = leader_index(&nodes, 0);
     nodes.remove(stopped_index).shutdown().await;
-    write(&shards(&nodes[0])[0], &["without one"]).await;
+    write(&shards(&nodes[0])[0], &["leader stopped"]).await;
     nodes.push(machines[stopped_index].start().await);
     let all_nodes = nodes.iter().collect::<Vec<_>>();
     wait_until_settled(&all_nodes).await;
-    let expected = ["alone", "a", "once", "b", "c", "without one"];
+    let expected = ["single core", "a", "once", "b", "c", "leader stopped"];
     wait_for_topics(&all_nodes, 0, 0, &expected).await;
 
     // A leaving core leaves its shards first, and the remaining cores carry on.
@@ -183,8 +185,8 @@ async fn messages_outlive_the_leader_of_their_shard() {
     assert!(shards(&leaver).is_empty());
     let all_nodes = nodes.iter().collect::<Vec<_>>();
     wait_until_settled(&all_nodes).await;
-    write(&shards(&nodes[0])[0], &["of two"]).await;
-    wait_for_topics(&all_nodes, 0, 10, &["without one", "of two"]).await;
+    write(&shards(&nodes[0])[0], &["after leave"]).await;
+    wait_for_topics(&all_nodes, 0, 10, &["leader stopped", "after leave"]).await;
     leaver.shutdown().await;
     for node in nodes {
         node.shutdown().await;
@@ -195,6 +197,7 @@ async fn messages_outlive_the_leader_of_their_shard() {
 async fn low_disk_flag_is_set_and_cleared_with_hysteresis() {
     let machine = TestMachine::new("one");
     let node = start_single_node(&machine).await;
+    // Test nodes set the flag below 100 free bytes, and clear it only well above that.
     for (free_bytes, is_full) in [(99, true), (110, true), (125, false)] {
         machine.set_free_bytes(free_bytes);
         // Wait for two disk checks, so that an unchanged flag is meaningful too.
@@ -222,8 +225,8 @@ async fn shards_have_different_leaders() {
         leaders[0].is_some() && leaders[1].is_some() && leaders[0] != leaders[1]
     })
     .await;
-    write(&shards(&nodes[0])[1], &["after that"]).await;
-    wait_for_topics(&nodes.iter().collect::<Vec<_>>(), 1, 0, &["after that"]).await;
+    write(&shards(&nodes[0])[1], &["after transfer"]).await;
+    wait_for_topics(&nodes.iter().collect::<Vec<_>>(), 1, 0, &["after transfer"]).await;
     for node in nodes {
         node.shutdown().await;
     }
@@ -388,6 +391,7 @@ async fn force_leave_of_the_only_shard_replica_is_refused() {
     }
 }
 
+/// Trimming discards the messages before an offset; purging then deletes their Raft entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn raft_log_is_purged_after_trim() {
     let machines = ["one", "two"].map(TestMachine::new);

@@ -79,6 +79,7 @@ struct Disk {
     identity: Option<NodeIdentity>,
     /// The identity whose write last failed.
     failed_write: Option<NodeIdentity>,
+    /// Whether to fail the write of the identity that a node receives on admission.
     fails_join_write: bool,
     stores: BTreeMap<NodeId, Arc<MemoryEngine>>,
     shards: BTreeMap<(NodeId, u8), Arc<MemoryEngine>>,
@@ -145,7 +146,8 @@ impl TestMachine {
         *self.address.lock().unwrap() = *other.address.lock().unwrap();
     }
 
-    /// Configures a cookie that is the same on all machines with the same cluster name.
+    /// Configures a cookie (shared join secret) that is the same on all machines with the same
+    /// cluster name.
     pub(super) fn use_shared_cookie(&self) {
         let cookie = CookieKey::derive(
             "a cookie for many nodes",
@@ -206,8 +208,8 @@ impl TestMachine {
         (was_reached, resume_tx)
     }
 
-    fn set_fault_hook(&self, set_fault_hook: impl Fn(FaultPoint) + Send + Sync + 'static) {
-        *self.fault_hook.lock().unwrap() = Some(Arc::new(set_fault_hook));
+    fn set_fault_hook(&self, hook: impl Fn(FaultPoint) + Send + Sync + 'static) {
+        *self.fault_hook.lock().unwrap() = Some(Arc::new(hook));
     }
 
     /// While set, opening the message log's shards blocks.
@@ -305,13 +307,17 @@ impl Platform for TestPlatform {
         Ok(disk.stores.entry(node).or_default().clone())
     }
 
-    fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
+    fn open_shards(
+        &self,
+        node: NodeId,
+        shard_count: u8,
+    ) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.0.disk().blocks_shard_open && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
         let mut disk = self.0.disk();
-        let engines = (0..shards).map(|shard| {
+        let engines = (0..shard_count).map(|shard| {
             let engine = disk.shards.entry((node, shard)).or_default().clone();
             engine as Arc<dyn Engine>
         });

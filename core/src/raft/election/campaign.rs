@@ -87,7 +87,8 @@ impl CampaignTrigger {
     }
 
     async fn campaign_against(&self, group: &Group, candidate: Vote) {
-        // Other nodes may be equally up to date, so stagger the campaigns by election slot.
+        // Other nodes may be equally up to date, so stagger the campaigns by `election_slot`, a
+        // small number that is unique to each voter.
         tokio::time::sleep(group.config.heartbeat_interval * group.config.election_slot).await;
         if self.should_skip_campaign(group, candidate).await {
             return;

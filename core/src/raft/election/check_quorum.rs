@@ -43,6 +43,7 @@ impl QuorumGate {
     }
 }
 
+/// After `QUORUM_TIMEOUT_MS` (2 s) without a quorum, pauses and probes alternate.
 fn is_paused(since_quorum_ms: u64) -> bool {
     let since_loss_ms = since_quorum_ms.checked_sub(QUORUM_TIMEOUT_MS);
     since_loss_ms

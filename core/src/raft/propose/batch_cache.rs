@@ -7,8 +7,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quorate_model::state::command::Batch;
 
-/// Decoding an entry allocates all of its strings again. Applying the original batch instead lets
-/// the state share them with the local subscribers that proposed them.
+/// Decoding an entry would allocate all of its strings again. Applying the original batch instead
+/// lets the state share them, topic filters for example, with the code that proposed them.
 #[derive(Debug)]
 pub(crate) struct BatchCache {
     /// Encoded entries and their batches, in write order.

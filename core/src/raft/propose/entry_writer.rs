@@ -32,6 +32,7 @@ pub(crate) struct EntryWriter {
     group: Arc<Group>,
     leader_queue: Arc<LeaderQueue>,
     batch_cache: Arc<BatchCache>,
+    /// Supplies each entry's timestamp. Nothing is written until its clock is ready.
     entry_time: Arc<EntryTime>,
     counters: Arc<EntryCounters>,
     server_metrics: watch::Receiver<ServerMetrics>,

@@ -29,7 +29,8 @@ const MAX_WAITERS: usize = 4;
 
 pub(crate) type RequestResult = Result<RequestOutcome, Refusal>;
 
-/// Identifies a request across retries: the sending node, its incarnation and a sequence number.
+/// Identifies a request across retries: the sending node, its incarnation (restart counter) and a
+/// sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RequestKey {
     origin: Origin,

@@ -61,9 +61,9 @@ pub enum ProposeError {
     TooMany { commands: usize, limit: usize },
     #[error("a request needs at least one command; nothing was changed")]
     NoCommands,
-    /// The whole request was rejected. An earlier attempt may have been applied if this node's
-    /// incarnation was ended between retries, but the cluster discards that incarnation's work
-    /// either way.
+    /// The whole request was rejected. An earlier attempt may have been applied if the cluster
+    /// marked this node down between retries, but it then discards the work of this incarnation
+    /// (run) of the node either way.
     #[error("the cluster rejected this node's request: {0}")]
     Rejected(RequestRejection),
     #[error("this node is stopping; the outcome is unknown")]
@@ -94,12 +94,12 @@ pub(crate) async fn propose(
     commands: Vec<Command>,
     timeout: Duration,
 ) -> Result<Replies, ProposeError> {
-    let mut ticket = queue.push(commands)?;
+    let mut handle = queue.push(commands)?;
     let deadline = Instant::now() + timeout;
-    match tokio::time::timeout_at(deadline, &mut ticket.reply).await {
+    match tokio::time::timeout_at(deadline, &mut handle.reply).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(ProposeError::Stopped),
-        Err(_) if queue.cancel(ticket) => Err(ProposeError::NotSent),
+        Err(_) if queue.cancel(handle) => Err(ProposeError::NotSent),
         Err(_) => Err(ProposeError::Timeout),
     }
 }
@@ -109,8 +109,8 @@ pub(crate) async fn propose_without_timeout(
     queue: &ProposalQueue,
     commands: Vec<Command>,
 ) -> Result<Replies, ProposeError> {
-    let ticket = queue.push(commands)?;
-    ticket.reply.await.map_err(|_| ProposeError::Stopped)?
+    let handle = queue.push(commands)?;
+    handle.reply.await.map_err(|_| ProposeError::Stopped)?
 }
 
 /// Like `propose_without_timeout`, but also waits until this node has applied the entry, since the

@@ -41,14 +41,14 @@ pub(crate) fn check_append(from: NodeId, append: &Append) -> Result<(), Refusal>
 /// first. Their indices must therefore be ordered the same way as their terms.
 fn check_leader_commit(
     committed: WireLogId,
-    last: Option<WireLogId>,
+    last_log_id: Option<WireLogId>,
     vote: WireVote,
 ) -> Result<(), Refusal> {
     check_term_and_index(committed.term, committed.index)?;
     if committed.term > vote.term {
         return malformed("the committed entry's term is higher than the leader's");
     }
-    let is_consistent = last.is_none_or(|last| {
+    let is_consistent = last_log_id.is_none_or(|last| {
         let by_index = committed.index.cmp(&last.index);
         let by_term = committed.term.cmp(&last.term);
         by_term == by_index || (by_term.is_eq() && by_index.is_ne())
@@ -90,14 +90,14 @@ pub(crate) fn check_snapshot(
     if begin.chunk_count > MAX_SHORT_CHUNKS + begin.total_bytes / MIN_CHUNK_BYTES {
         return malformed("too many chunks for the snapshot's size");
     }
-    let (last, membership) = (begin.meta.last_log_id, begin.meta.membership_log_id);
-    for id in last.into_iter().chain(membership) {
+    let (last_log_id, membership) = (begin.meta.last_log_id, begin.meta.membership_log_id);
+    for id in last_log_id.into_iter().chain(membership) {
         check_term_and_index(id.term, id.index)?;
         if id.term > begin.vote.term {
             return malformed("the snapshot's term is higher than the leader's");
         }
     }
-    if membership.map(|id| id.index) > last.map(|id| id.index) {
+    if membership.map(|id| id.index) > last_log_id.map(|id| id.index) {
         return malformed("the snapshot's membership is newer than its last entry");
     }
     Ok(())
@@ -202,6 +202,7 @@ mod tests {
         WireBody::Batch(wire::encode_batch(&Batch { time, requests }))
     }
 
+    /// `previous` is a `(term, index)` pair, and each entry is `(term, index, body)`.
     fn append(previous: Option<(u64, u64)>, entries: &[(u64, u64, WireBody)]) -> Append {
         let id = |(term, index)| WireLogId { term, index };
         Append {
@@ -251,7 +252,7 @@ mod tests {
             append(Some((5, u64::MAX)), &[(5, 0, WireBody::Blank)]),
             append(
                 Some((5, 8)),
-                &[(5, 9, WireBody::Batch(b"no batch".to_vec()))],
+                &[(5, 9, WireBody::Batch(b"not a batch".to_vec()))],
             ),
             append(
                 Some((5, 8)),

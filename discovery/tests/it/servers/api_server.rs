@@ -26,6 +26,7 @@ use super::authority::write_certificates;
 
 pub(crate) struct ApiServer {
     pub(crate) port: u16,
+    /// The CA certificate file that clients must trust.
     pub(crate) ca: PathBuf,
     /// The token file that clients read. A test may overwrite it to simulate rotation.
     pub(crate) token: PathBuf,
@@ -50,6 +51,7 @@ pub(crate) struct ApiState {
     pub(crate) page_size: usize,
     /// If set, every request fails with this status.
     pub(crate) failure: Option<StatusCode>,
+    /// Delay before each response.
     pub(crate) delay: Duration,
     /// Rejects the next continue token with 410 Gone, then resets.
     pub(crate) expire_continue_token: bool,
@@ -259,6 +261,7 @@ impl ApiState {
         }
     }
 
+    /// Returns a 403 response if `operation` is in `denied`.
     fn denial(&self, operation: &str) -> Option<(StatusCode, Value)> {
         let message = format!("User \"system:serviceaccount:default:default\" cannot {operation}");
         let is_denied = self.denied.contains(operation);

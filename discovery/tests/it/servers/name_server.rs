@@ -14,6 +14,7 @@ const LOG_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct NameServer {
     temp_dir: tempfile::TempDir,
     port: u16,
+    /// The zone's SOA serial number, incremented on each change.
     serial: u32,
     child: Child,
 }

@@ -96,6 +96,7 @@ struct Relay {
     listener: Arc<UdpSocket>,
     target: SocketAddr,
     links: Arc<Vec<LinkState>>,
+    /// Indices into `links`: from the dialling node to the target, and back.
     forward_link: usize,
     reply_link: usize,
 }

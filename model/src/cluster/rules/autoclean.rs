@@ -1,4 +1,5 @@
 //! Autoclean: selects members to remove automatically because they have been down for too long.
+//! Cores are the Raft members; replicants only serve MQTT clients.
 
 use crate::cluster::member::{Liveness, Member};
 use crate::cluster::rules::leave::{VoterHealth, majority};
@@ -56,7 +57,7 @@ fn can_remove_core(health: &VoterHealth, node: NodeId) -> bool {
     let is_other_live_voter = |id: &&NodeId| **id != node && health.alive.contains(*id);
     let remaining = health.voters.len() - 1;
     let remaining_alive = health.voters.iter().filter(is_other_live_voter).count();
-    // The minimum applies to live voters too: three voters of which one is down are only two.
+    // The minimum also applies to live voters: a voter that is down adds no fault tolerance.
     remaining >= MIN_REMAINING_CORES
         && remaining_alive >= majority(remaining)
         && remaining_alive >= MIN_REMAINING_CORES
@@ -180,7 +181,7 @@ mod tests {
             )
             .is_empty()
         );
-        let default = AutocleanPolicy {
+        let keep_cores = AutocleanPolicy {
             cores_ms: None,
             ..POLICY
         };
@@ -188,7 +189,7 @@ mod tests {
             removed_ids(
                 &down_cores(&[4]),
                 &voter_health(1..=4, &[4]),
-                default,
+                keep_cores,
                 deadline
             )
             .is_empty()

@@ -1,4 +1,4 @@
-//! The bootstrap protocol: how cores that start for the first time form exactly one cluster.
+//! The bootstrap protocol: how new cores (Raft members) form exactly one cluster.
 //!
 //! Each core repeatedly probes all discovered addresses and passes the results to
 //! `BootstrapState::step`. With N = `cluster.bootstrap_expect`:
@@ -34,6 +34,7 @@ pub struct BootstrapState {
     /// while any address is unresponsive.
     stable_set: Option<(u64, BTreeSet<NodeId>)>,
     settle_ms: u64,
+    /// A deliberate bug enabled by tests, if any.
     mutant: ActiveMutant,
 }
 
@@ -52,7 +53,7 @@ pub struct ProbeRound {
 pub enum BootstrapAction {
     Wait(WaitReason),
     Join(ClusterId),
-    /// Become the founder by making a promise to itself, if it still holds none.
+    /// Become the founder: make a promise to this node itself, if it still holds none.
     Propose,
     /// Ask these nodes for the promise that this node, the founder, has made.
     RequestPromises(Vec<NodeId>),
@@ -342,6 +343,7 @@ pub fn may_promise(
     held.is_none_or(|held| held == requested) || mutant.is(Mutant::PromisesToAll)
 }
 
+/// Whether the node is free to give a promise.
 fn is_available(response: &ProbeResponse) -> bool {
     response.promise.is_none() && !response.is_joining && response.cluster.is_none()
 }

@@ -1,7 +1,9 @@
 //! Ownership rules for MQTT client IDs.
 //!
-//! A node becomes the owner of a client ID with a compare-and-set *claim*. The claim's revision is
-//! the owner's *epoch*, which fences commands from previous owners.
+//! A node becomes the owner of a client ID with a compare-and-set *claim*. The claim's revision
+//! (the index of its Raft entry) is the owner's *epoch*, which fences commands from previous
+//! owners. An `Origin` is a node and its *incarnation*, which increases whenever the node restarts
+//! or rejoins.
 
 use crate::ids::{Epoch, Origin, Revision};
 use crate::session::owner::Owner;

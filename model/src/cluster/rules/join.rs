@@ -1,4 +1,5 @@
 //! Rules for admitting a node to the member table: identity and name conflicts, and size limits.
+//! Cores are the Raft members; replicants only serve MQTT clients.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -110,6 +111,7 @@ fn can_replace(member: &Member, candidate: &Candidate, now: Timestamp) -> bool {
     let Liveness::Down { since } = member.liveness else {
         return false;
     };
+    // Incarnation 0 means that the member has never been up.
     let grace_ms = match member.incarnation.get() {
         0 => FIRST_START_GRACE_MS,
         _ => RESTART_GRACE_MS,

@@ -1,4 +1,5 @@
 //! Rules for when a node may leave or be forcibly removed without the Raft group losing its quorum.
+//! Cores are the Raft members; replicants only serve MQTT clients.
 
 use std::collections::BTreeSet;
 
@@ -70,8 +71,8 @@ pub fn check_leave(health: &VoterHealth, node: NodeId) -> Result<(), LeaveRefusa
     Ok(())
 }
 
-/// Checks whether an unreachable node may be forcibly removed. `is_responding` is whether it has
-/// been heard from within its lease.
+/// Checks whether an unreachable node may be forcibly removed. `is_responding` is whether the
+/// node's lease (its periodically renewed heartbeat) is still valid.
 pub fn check_force_leave(
     health: &VoterHealth,
     node: NodeId,

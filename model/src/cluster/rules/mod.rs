@@ -1,14 +1,14 @@
 //! Membership and ownership rules, as pure functions.
 //!
-//! The state machine calls those that every replica must evaluate identically. Cores call the
-//! others, and some of the same, before proposing a command.
+//! Rules that every replica must evaluate identically are called by the state machine. Cores (the
+//! Raft members) also use the rules to decide which commands to propose.
 //!
 //! - `bootstrap`: how new cores agree on which of them creates the cluster.
-//! - `join`, `token`, `slot`: admitting a node and assigning its election slot.
+//! - `join`, `token`, `slot`: admitting a node and assigning the slot that staggers its elections.
 //! - `leave`, `autoclean`: removing a node without losing the quorum.
 //! - `reconcile`: moving the Raft voters and learners towards the member table.
-//! - `claim`: ownership of client IDs.
-//! - `permissions`: which commands a replicant may propose.
+//! - `claim`: which node owns an MQTT client ID.
+//! - `permissions`: which commands a replicant (a node that only serves MQTT clients) may propose.
 
 mod autoclean;
 mod bootstrap;

@@ -6,7 +6,7 @@ use crate::state::command::Command;
 
 /// Whether the replicant `node` may propose `command`. Replicants may act for their own MQTT
 /// clients and relay operators' kicks and bans; membership and maintenance commands are reserved
-/// for cores.
+/// for cores (the Raft members).
 pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
     match command {
         // A replicant that shuts down marks itself down, so the cluster need not wait for its lease

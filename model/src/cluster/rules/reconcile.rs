@@ -1,5 +1,8 @@
 //! Plans the next Raft membership change, so that the group's voters converge on the cores in the
 //! member table. The leader executes one step at a time.
+//!
+//! The member table lists every node of the cluster: cores, which should vote, and replicants,
+//! which should not. A member that is leaving is marked `retiring`.
 
 use std::collections::BTreeSet;
 

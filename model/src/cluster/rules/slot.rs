@@ -1,4 +1,5 @@
-//! Assignment of election slots, which stagger the times at which cores start Raft elections.
+//! Assignment of election slots, which stagger the times at which cores (the nodes that run Raft)
+//! start elections.
 //!
 //! Invariant: every core has a unique slot below `MAX_CORES`, and other nodes have none.
 

@@ -1,4 +1,7 @@
-//! Validation of a join token against the joining node's roles, the time and previous use.
+//! Validation of a join token, the expiring credential that admits a node to the cluster.
+//!
+//! A token is valid for one role: core (a Raft member) or replicant (a node that serves clients).
+//! Core tokens are single-use.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

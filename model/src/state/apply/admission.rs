@@ -1,5 +1,7 @@
-//! Checks the sender of a request before any command runs. It must be the live, current incarnation
-//! of a member, or a newer incarnation whose first command is `MemberUp`.
+//! Checks the sender of a request before any command runs.
+//!
+//! A node's incarnation increases whenever it restarts or rejoins. The sender must be the live,
+//! current incarnation of a member, or a newer incarnation whose first command is `MemberUp`.
 
 use crate::ids::NodeId;
 use crate::state::ClusterState;

@@ -55,6 +55,7 @@ impl Execution<'_> {
         if is_new && self.view.setting_count() >= limits::MAX_SETTINGS {
             return Err(too_large(CommandLimit::Settings, limits::MAX_SETTINGS));
         }
+        // Only true in tests that inject a bug to check that diverging replicas are detected.
         if self.mutant_skips_command() {
             return Ok(Reply::Done);
         }

@@ -1,8 +1,8 @@
 //! Command handlers for client ID ownership and wills.
 //!
 //! A node claims a client ID with a compare-and-swap on the current owner's epoch; the claim's
-//! revision becomes the new epoch. Wills are stored with the claim, so that another node can
-//! publish them if the owner fails.
+//! revision (Raft log index) becomes the new epoch. Wills are stored with the claim, so that
+//! another node can publish them if the owner fails.
 
 use crate::cluster::rules;
 use crate::cluster::rules::ClaimRefusal;
@@ -57,8 +57,9 @@ impl Execution<'_> {
         }
     }
 
-    /// Checks the epoch and charges the claim to the request's budget. `touches_subscriptions`
-    /// is set if the claim returns, moves or deletes the session's subscriptions.
+    /// Checks the epoch and charges the bytes that the claim handles to the request's budget,
+    /// `MAX_HANDOVER_BYTES`. `touches_subscriptions` is set if the claim returns, moves or deletes
+    /// the session's subscriptions.
     pub(in crate::state) fn check_claim(
         &mut self,
         client: &ClientId,
@@ -67,6 +68,7 @@ impl Execution<'_> {
         touches_subscriptions: bool,
     ) -> Result<(), Rejection> {
         let current_owner = self.core.owner(client);
+        // A mutant is a deliberate bug, injected to verify that the tests detect it.
         let expected_epoch = match self.mutant.is(Mutant::ClaimWithoutCompare) {
             true => current_owner.map(|owner| owner.epoch),
             false => expected_epoch,

@@ -17,15 +17,19 @@ use crate::topic::name::TopicName;
 
 /// The context in which the commands of one request run.
 pub(in crate::state) struct Execution<'a> {
+    /// The tables that all nodes replicate. Modified only through `emit`.
     pub(in crate::state) view: &'a mut ClusterView,
+    /// The tables that only cores (the Raft members) hold.
     pub(in crate::state) core: &'a mut CoreTables,
     pub(in crate::state) changes: &'a mut Vec<Change>,
     pub(in crate::state) notices: &'a mut Vec<(NodeId, Notice)>,
-    /// The node and incarnation that sent the request.
+    /// The node that sent the request, and its incarnation (restart counter).
     pub(in crate::state) origin: Origin,
+    /// The Raft log index of the entry being applied.
     pub(in crate::state) revision: Revision,
     pub(in crate::state) time: Timestamp,
-    /// Bytes of wills and subscriptions that this request's claims returned, moved or deleted.
+    /// Bytes of wills and subscriptions that this request's claims of client IDs returned, moved or
+    /// deleted.
     pub(in crate::state) claimed_bytes: usize,
     /// Persistent sessions created by the whole entry so far; used to derive unique session IDs.
     pub(in crate::state) sessions_created: &'a mut u64,

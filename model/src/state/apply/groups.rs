@@ -24,7 +24,8 @@ const GROUP_RECHECK_INTERVAL_MS: u64 = 60_000;
 /// A group's position in one shard of the message log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupCursor {
-    /// The revision at which the group was created. It receives only messages published later.
+    /// The revision (Raft log index) at which the group was created. It receives only messages
+    /// published later.
     pub since: Revision,
     /// The group has consumed all messages below this offset.
     pub next: Offset,
@@ -124,15 +125,13 @@ impl Execution<'_> {
             return false;
         };
         let view = &self.view;
-        let has_members = view
-            .members()
-            .any(|member| view.has_route(member.id, &filter));
-        if has_members {
+        let has_subscribers = view.members().any(|node| view.has_route(node.id, &filter));
+        if has_subscribers {
             let expires = self.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);
             self.core
                 .update_session(client, |session| session.expires = Some(expires));
         }
-        has_members
+        has_subscribers
     }
 }
 

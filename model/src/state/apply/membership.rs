@@ -1,5 +1,8 @@
 //! Command handlers for cluster membership: forming the cluster, admitting nodes, marking them up
 //! or down, and removing them.
+//!
+//! Cores are the members that run Raft. A node's incarnation increases whenever it restarts or
+//! rejoins; its routes and clients last only as long as one incarnation.
 
 use std::collections::BTreeSet;
 
@@ -26,11 +29,11 @@ impl Execution<'_> {
             return Err(Rejection::AlreadyFormed);
         }
         check_founders(founders)?;
-        let formed = self.time;
+
         self.emit(Change::Formed(Cluster {
             id,
             name: name.clone(),
-            formed_at: formed,
+            formed_at: self.time,
         }));
         for founder in founders {
             self.emit(Change::MemberSet(founder.clone()));
@@ -94,7 +97,7 @@ impl Execution<'_> {
             node: id,
             name,
             roles,
-            admission: credential,
+            credential,
         });
         Ok(Reply::Done)
     }

@@ -1,8 +1,11 @@
 //! Command handlers and accessors for persistent sessions, which outlive their connection and their
 //! node.
 //!
-//! Only the node that owns the client under the current epoch may update its session. Each
-//! subscription that is served from the message log references two routes: one that makes
+//! A node claims a client ID to become its owner. The claim's revision (Raft log index) is the
+//! epoch, and only the owner with the current epoch may update the session. A *handover* lets the
+//! previous owner commit its final checkpoint before the claim succeeds.
+//!
+//! Each subscription that is served from the message log references two routes: one that makes
 //! publishers append to the log, and a *reader* route that makes the owner receive those messages.
 
 use crate::cluster::rules;
@@ -61,7 +64,7 @@ impl Execution<'_> {
         let previous_epoch = resumed.as_ref().map(|resumed| resumed.epoch);
         let resumes_in_place = resumed.is_some()
             && origin_has_session
-            && self.core.reader(client) == Some(self.origin.node);
+            && self.core.reader_node(client) == Some(self.origin.node);
         self.check_claim(
             client,
             request.expected,
@@ -98,7 +101,7 @@ impl Execution<'_> {
             // route itself.
             let _ = self.add_route(&subscription.filter);
         }
-        let previous_reader = self.core.reader(client);
+        let previous_reader = self.core.reader_node(client);
         let (epoch, will) = self.transfer_ownership(client, request.will.as_ref());
         let was_connected = resumed
             .as_ref()
@@ -262,7 +265,7 @@ impl Execution<'_> {
         };
         self.core.set_subscription(client, filter, subscription);
         self.update_group_membership(client, filter, (previous, Some(subscription)));
-        let reader = self.core.reader(client).map(NodeId::reader);
+        let reader = self.core.reader_node(client).map(NodeId::reader);
         for holder in [NodeId::LOG].into_iter().chain(reader) {
             match (was_logged, is_logged) {
                 (false, true) => self.add_route_ref(holder, filter),
@@ -291,8 +294,8 @@ impl Execution<'_> {
         self.update_group_membership(client, filter, (removed, None));
         if removed.is_some_and(|subscription| is_logged(filter, subscription.params)) {
             self.remove_route_ref(NodeId::LOG, filter);
-            if let Some(reader) = self.core.reader(client) {
-                self.remove_route_ref(reader.reader(), filter);
+            if let Some(node) = self.core.reader_node(client) {
+                self.remove_route_ref(node.reader(), filter);
             }
         }
     }
@@ -304,6 +307,7 @@ impl Execution<'_> {
         checkpoint: &SessionCheckpoint,
     ) -> CommandResult {
         self.check_owner(client, epoch)?;
+        // A mutant is a deliberate bug, injected to verify that the tests detect it.
         let mutant_rewinds =
             self.mutant.is(Mutant::CursorRegression) && self.revision.get().is_multiple_of(16);
         let time = self.time;
@@ -343,7 +347,7 @@ impl Execution<'_> {
                 .push((*claimant, Notice::HandoverComplete { client }));
         }
         if expiry_s.is_none() {
-            if let Some(reader) = self.core.reader(client) {
+            if let Some(reader) = self.core.reader_node(client) {
                 self.remove_reader_routes(client, reader);
             }
             self.core.orphan_client(client, time);
@@ -412,7 +416,7 @@ impl Execution<'_> {
         count
     }
 
-    /// Drops all reader routes of a node whose incarnation has ended.
+    /// Drops all reader routes of a node that has gone down or restarted.
     pub(in crate::state) fn drop_reader_routes(&mut self, node: NodeId) {
         let reader = node.reader();
         self.core.sessions.clear_route_refs(reader);
@@ -425,7 +429,7 @@ impl Execution<'_> {
 impl CoreTables {
     /// The node that holds the session's reader routes: its owner, even while the client is
     /// offline, so that disconnecting and reconnecting change no routes.
-    fn reader(&self, client: &ClientId) -> Option<NodeId> {
+    fn reader_node(&self, client: &ClientId) -> Option<NodeId> {
         self.rows.sessions.get(client)?;
         self.owner(client).map(|owner| owner.node)
     }

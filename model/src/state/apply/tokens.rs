@@ -79,8 +79,8 @@ impl Execution<'_> {
         rules::check_token(token, candidate, self.time).map_err(Rejection::Token)
     }
 
-    /// Marks a token for core nodes as used by `node`, so that it admits no other node. Other
-    /// credentials are reusable.
+    /// Marks a token for cores (Raft members) as used by `node`, so that it admits no other node.
+    /// Other credentials are reusable.
     pub(in crate::state) fn consume_credential(
         &mut self,
         node: NodeId,

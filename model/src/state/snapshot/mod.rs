@@ -1,4 +1,5 @@
-//! Snapshots of the cluster state, or of its view alone, as a sequence of bounded chunks.
+//! Snapshots of the cluster state, or only of its view (the tables that nodes outside Raft
+//! replicate), as a sequence of bounded chunks.
 //!
 //! - `chunk`: the chunk format and validation of chunk order.
 //! - `writer`: encodes a point-in-time copy of the state.

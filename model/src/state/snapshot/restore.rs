@@ -1,5 +1,5 @@
-//! Rebuilds the cluster state, or its view alone, from the chunks of a snapshot, and verifies the
-//! result against the snapshot's digest.
+//! Rebuilds the cluster state, or only its view (the tables that nodes outside Raft replicate),
+//! from the chunks of a snapshot, and verifies the result against the snapshot's digest.
 
 use crate::ids::{Digest, NodeId, Revision};
 use crate::protocol::frame;

@@ -1,5 +1,5 @@
-//! Encodes the cluster state at one revision as a snapshot, table by table, in chunks of bounded
-//! size.
+//! Encodes the cluster state at one revision (Raft log index) as a snapshot, table by table, in
+//! chunks of bounded size.
 
 use crate::cluster::ban::BanSubject;
 use crate::ids::{Digest, NodeId, Revision, TokenId};
@@ -27,7 +27,7 @@ pub struct StateSnapshot {
     next_stage: Option<Stage>,
 }
 
-/// Whether a snapshot covers all tables or only those of the view.
+/// Whether a snapshot covers all tables or only the view, which nodes outside Raft replicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {
     All,

@@ -1,5 +1,7 @@
 //! Tests of shared subscription groups in the cluster state. The message log stores messages for a
 //! group that has a member with a persistent session and QoS above 0.
+//!
+//! `execute` takes the sender's node ID and incarnation (restart counter) before the command.
 
 use super::harness::{TestCluster, add_route, claim, client, filter};
 use super::sessions::{
@@ -11,8 +13,9 @@ use crate::retained::QoS;
 
 const SHARED_FILTER: &str = "$share/g/t";
 
-/// Creates a persistent session that subscribes to the group, and returns its epoch.
-fn add_member(cluster: &mut TestCluster, name: &str, qos: QoS) -> u64 {
+/// Creates a persistent session with its cursor at offset 5, subscribes it to the group, and
+/// returns the epoch (fencing token) under which node 1 owns it.
+fn add_subscriber(cluster: &mut TestCluster, name: &str, qos: QoS) -> u64 {
     let epoch =
         expect_grant(cluster.execute(1, 1, claim_session(name, session_request(None, 60)))).epoch;
     let epoch = epoch.revision().get();
@@ -38,9 +41,9 @@ fn unsubscribe(name: &str, epoch: u64) -> Command {
 #[test]
 fn group_exists_while_it_has_members() {
     let mut cluster = TestCluster::formed();
-    add_member(&mut cluster, "live", QoS::AtMostOnce);
+    add_subscriber(&mut cluster, "qos0", QoS::AtMostOnce);
     assert_eq!(group_position(&cluster), None);
-    let epoch = add_member(&mut cluster, "a", QoS::AtLeastOnce);
+    let epoch = add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
     let created_at = cluster.state.revision().get();
     assert_eq!(group_position(&cluster), Some((created_at, 5)));
     let route_targets = targets(cluster.state.view(), "t");
@@ -83,11 +86,11 @@ fn group_exists_while_it_has_members() {
 #[test]
 fn group_keeps_its_position_if_a_member_joins_before_expiry() {
     let mut cluster = TestCluster::formed();
-    let epoch = add_member(&mut cluster, "a", QoS::AtLeastOnce);
+    let epoch = add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
     let initial_position = group_position(&cluster);
     cluster.execute(1, 1, leave_session("a", epoch, Some(5)));
     cluster.execute(1, 1, unsubscribe("a", epoch));
-    add_member(&mut cluster, "b", QoS::ExactlyOnce);
+    add_subscriber(&mut cluster, "b", QoS::ExactlyOnce);
     cluster.time += 1_000_000;
     cluster.execute(2, 1, Command::ExpireSessions);
     assert_eq!(group_position(&cluster), initial_position);
@@ -96,7 +99,7 @@ fn group_keeps_its_position_if_a_member_joins_before_expiry() {
 #[test]
 fn group_id_cannot_be_claimed_or_kicked() {
     let mut cluster = TestCluster::formed();
-    add_member(&mut cluster, "a", QoS::AtLeastOnce);
+    add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
     let rejected = Reply::Rejected(Rejection::UserMismatch);
     assert_eq!(cluster.execute(1, 1, claim(SHARED_FILTER, None)), rejected);
     assert_eq!(
@@ -113,7 +116,7 @@ fn group_id_cannot_be_claimed_or_kicked() {
 #[test]
 fn view_can_omit_message_log_targets() {
     let mut cluster = TestCluster::formed();
-    let epoch = add_member(&mut cluster, "a", QoS::AtLeastOnce);
+    let epoch = add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
     cluster.execute(1, 1, subscribe("a", epoch, "t/1", QoS::AtLeastOnce));
     cluster.state.exclude_log_routes();
     cluster.execute(1, 1, subscribe("a", epoch, "t/2", QoS::AtLeastOnce));

@@ -1,4 +1,6 @@
 //! Test fixture for the cluster state machine: a formed cluster, and builders for common commands.
+//!
+//! A node's incarnation increases whenever it restarts; the founders start at 1.
 
 use crate::cluster::ClusterName;
 use crate::cluster::candidate::{Candidate, JoinCredential};
@@ -13,7 +15,8 @@ use crate::state::reply::{Applied, Reply, RequestOutcome};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-/// A cluster state with cores 1 and 2, to which tests apply requests directly, without Raft.
+/// A cluster state with the cores (Raft members) 1 and 2, to which tests apply requests directly,
+/// without Raft.
 pub(super) struct TestCluster {
     pub(super) state: ClusterState,
     /// The timestamp of the next entry, in milliseconds.
@@ -140,10 +143,12 @@ pub(super) fn add_route(text: &str) -> Command {
     }
 }
 
-pub(super) fn claim(name: &str, expected: Option<u64>) -> Command {
+/// Takes ownership of the client ID `name`, provided that the current owner's epoch (the Raft index
+/// of its own claim) is `expected_epoch`.
+pub(super) fn claim(name: &str, expected_epoch: Option<u64>) -> Command {
     Command::Claim {
         client: client(name),
-        expected_epoch: expected.map(|revision| Epoch::new(Revision::new(revision))),
+        expected_epoch: expected_epoch.map(|revision| Epoch::new(Revision::new(revision))),
     }
 }
 
@@ -175,7 +180,7 @@ pub(super) fn retain(topic: &str, bytes: usize) -> Command {
     }
 }
 
-/// Joins with the cookie, which the state machine does not verify.
+/// Joins with the cookie, the cluster's shared secret, which the state machine does not verify.
 pub(super) fn join(candidate: Candidate) -> Command {
     Command::AddMember {
         candidate,

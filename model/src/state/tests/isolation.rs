@@ -1,5 +1,9 @@
 //! Tests that small commands on very large sessions produce a bounded amount of change, so that one
 //! client cannot stall the state machine for all others.
+//!
+//! A claim makes a node the owner of a client under a new epoch (fencing token). Claims that would
+//! move or delete too many subscription bytes in one request are rejected and must be retried.
+//! `execute` and `submit` take the sender's node ID and incarnation (restart counter) first.
 
 use super::harness::{TestCluster, claim, member_down, member_up};
 use super::sessions::{
@@ -30,7 +34,7 @@ fn apply_to_all_clients(
 }
 
 /// Returns the cluster and the epoch under which node 1 owns all clients.
-fn with_large_sessions() -> (TestCluster, u64) {
+fn cluster_with_large_sessions() -> (TestCluster, u64) {
     let mut cluster = TestCluster::formed();
     apply_to_all_clients(&mut cluster, 1, |client| {
         claim_session(client, session_request(None, 60))
@@ -58,7 +62,7 @@ fn resume(client: &str, epoch: Option<u64>) -> Command {
 /// a checkpoint and a leave.
 #[test]
 fn checkpoint_disconnect_and_reconnect_change_no_routes() {
-    let (mut cluster, epoch) = with_large_sessions();
+    let (mut cluster, epoch) = cluster_with_large_sessions();
     let checkpoint = |client: &str| commit_cursors(client, epoch, vec![cursor(0, 9, &[])]);
     assert_eq!(apply_to_all_clients(&mut cluster, 1, checkpoint).len(), 0);
     let disconnect = |client: &str| leave_session(client, epoch, Some(60));
@@ -73,9 +77,10 @@ fn checkpoint_disconnect_and_reconnect_change_no_routes() {
     }
 }
 
+// A reader route directs a session's messages from the message log to the node that owns it.
 #[test]
 fn reader_routes_move_and_end_with_ownership() {
-    let (mut cluster, epoch) = with_large_sessions();
+    let (mut cluster, epoch) = cluster_with_large_sessions();
     cluster.execute(1, 1, leave_session("a", epoch, Some(60)));
     cluster.execute(2, 1, claim_session("a", session_request(Some(epoch), 60)));
     assert_eq!(
@@ -88,7 +93,7 @@ fn reader_routes_move_and_end_with_ownership() {
 
 #[test]
 fn clean_starts_beyond_the_budget_are_deferred() {
-    let (mut cluster, epoch) = with_large_sessions();
+    let (mut cluster, epoch) = cluster_with_large_sessions();
     for remaining in (0..CLIENTS.len()).rev() {
         let changes = apply_to_all_clients(&mut cluster, 1, |client| claim(client, Some(epoch)));
         assert_eq!(changes.len(), 2 * FILTERS_PER_SESSION);
@@ -98,7 +103,7 @@ fn clean_starts_beyond_the_budget_are_deferred() {
 
 #[test]
 fn reclaims_after_lease_expiry_beyond_the_budget_are_deferred() {
-    let (mut cluster, _) = with_large_sessions();
+    let (mut cluster, _) = cluster_with_large_sessions();
     cluster.execute(1, 2, member_up(2));
     for _ in CLIENTS {
         let changes = apply_to_all_clients(&mut cluster, 2, |client| resume(client, None));
@@ -108,7 +113,7 @@ fn reclaims_after_lease_expiry_beyond_the_budget_are_deferred() {
 
 #[test]
 fn expiry_is_bounded_by_bytes() {
-    let (mut cluster, _) = with_large_sessions();
+    let (mut cluster, _) = cluster_with_large_sessions();
     cluster.execute(2, 1, member_down(1, 1));
     cluster.time += 100_000;
     for remaining in [2, 0] {

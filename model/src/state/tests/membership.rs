@@ -1,5 +1,9 @@
 //! Tests of membership commands in the cluster state machine: joining, election slots, leaving,
 //! lease expiry and the event log.
+//!
+//! Cores run Raft, and each has a unique slot that staggers its elections; replicants only serve
+//! clients. `execute` and `submit` take the sender's node ID and incarnation (restart counter)
+//! first.
 
 use std::collections::BTreeSet;
 
@@ -28,10 +32,10 @@ fn remove(id: u64) -> Command {
 
 fn retire(id: u64) -> Command {
     let node = NodeId::new(id);
-    let asked_by = node;
+
     Command::RetireMember {
         node,
-        requested_by: asked_by,
+        requested_by: node,
     }
 }
 
@@ -377,6 +381,7 @@ fn stale_lease_expiry_is_rejected() {
         member.is_some_and(Member::is_up)
     };
     let decided_at = cluster.time;
+    // Just over `MAX_EXPIRY_DECISION_AGE`.
     cluster.time += 501;
     let reply = cluster.execute(1, 1, expire_lease(2, decided_at));
     assert_eq!(reply, Reply::Rejected(Rejection::StaleLeaseExpiry));

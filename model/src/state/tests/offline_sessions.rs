@@ -1,5 +1,8 @@
 //! Tests of finding persistent sessions whose clients are offline, and of advancing their message
 //! log cursors.
+//!
+//! `execute` takes the sender's node ID and incarnation (restart counter) before the command. An
+//! epoch is the fencing token under which a node owns a session.
 
 use std::collections::BTreeMap;
 
@@ -43,17 +46,19 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
             );
         }
     };
-    create_session("away", &[]);
+    create_session("offline", &[]);
     create_session("online", &[]);
     // This session has a QoS 2 delivery in progress, so its cursor must not move.
     create_session("inflight", &[11]);
+    // Every cursor is at offset 9, so the lag is 100. The pairs below are (lag threshold, result
+    // limit).
     let end = Offset::new(109);
     let sessions = cluster.state.sessions_snapshot();
     assert_eq!(sessions.lagging_offline(0, end, (101, 9), |_, _| true), []);
     assert_eq!(sessions.lagging_offline(1, end, (0, 9), |_, _| true), []);
     let lagging = sessions.lagging_offline(0, end, (100, 9), |_, _| true);
     let expected = LaggingSession {
-        client: client("away"),
+        client: client("offline"),
         epoch: lagging[0].epoch,
         next: Offset::new(9),
         filters: lagging[0].filters.clone(),
@@ -66,9 +71,9 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         []
     );
     let log_ranges = [end, Offset::new(7)].map(|end| Offset::default()..end);
-    let list_offline = |min_lag| {
+    let list_offline = |lag_threshold| {
         let (offline, next) =
-            sessions.scan_offline(&ClientId::min_value(), &log_ranges, (min_lag, 9));
+            sessions.scan_offline(&ClientId::min_value(), &log_ranges, (lag_threshold, 9));
         assert_eq!(next, None);
         let offline = offline.into_iter();
         let offline = offline.map(|session| {
@@ -81,11 +86,11 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         offline.collect::<Vec<_>>()
     };
     let next = vec![Offset::new(9), Offset::new(0)];
-    assert_eq!(list_offline(99), [(client("away"), next, filter("t/+"))]);
+    assert_eq!(list_offline(99), [(client("offline"), next, filter("t/+"))]);
     assert_eq!(list_offline(100), []);
     let (_, next) = sessions.scan_offline(&ClientId::min_value(), &log_ranges, (0, 2));
     assert_eq!(next, Some(client("online")));
-    let names = ["away", "online", "inflight", "nobody"].map(client);
+    let names = ["offline", "online", "inflight", "nobody"].map(client);
     let advance_cursors = Command::AdvanceCursors {
         shard: 0,
         sessions: names.into_iter().map(|client| (client, end)).collect(),
@@ -98,7 +103,10 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         let session = sessions.sessions.get(&client(name)).unwrap();
         session.cursors.iter().next().unwrap().next.get()
     };
-    assert_eq!(["away", "online", "inflight"].map(next_offset), [109, 9, 9]);
+    assert_eq!(
+        ["offline", "online", "inflight"].map(next_offset),
+        [109, 9, 9]
+    );
     // Dropping messages changed the epoch, so the previous owner's local state is stale and it
     // receives the subscriptions again.
     let mut reconnect = |name: &str| {
@@ -111,6 +119,6 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
             grant.previous_epoch.map(|epoch| epoch.revision().get()) == Some(epochs[name]);
         (local_state_valid, grant.subscriptions.len())
     };
-    assert_eq!(reconnect("away"), (false, 2));
+    assert_eq!(reconnect("offline"), (false, 2));
     assert_eq!(reconnect("inflight"), (true, 0));
 }

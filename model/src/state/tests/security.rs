@@ -1,4 +1,7 @@
 //! Tests of join tokens and certificate authority (CA) rotation in the cluster state machine.
+//!
+//! A token admits either one core (a Raft member) or any number of replicants (nodes that serve
+//! clients). `execute` takes the sender's node ID and incarnation (restart counter) first.
 
 use super::harness::{TestCluster, member_up};
 use crate::cluster::authority::SecretKey;
@@ -29,10 +32,10 @@ fn revoke_token(id: u64) -> Command {
 }
 
 fn join_with_token(token: u64, candidate: Candidate) -> Command {
-    let admission = JoinCredential::Token(TokenId::new(token));
+    let credential = JoinCredential::Token(TokenId::new(token));
     Command::AddMember {
         candidate,
-        credential: admission,
+        credential,
     }
 }
 
@@ -381,7 +384,7 @@ fn debug_output_redacts_private_keys() {
     let mut cluster = TestCluster::formed();
     let command = Command::AddAuthority {
         serial: 1,
-        certificate: b"open".to_vec(),
+        certificate: b"public".to_vec(),
         key: SecretKey::new(vec![211; 3]),
     };
     cluster.execute(1, 1, command.clone());

@@ -1,5 +1,9 @@
 //! Tests of persistent sessions in the cluster state machine: takeover by another node, expiry and
 //! subscriptions. Also defines the session command builders that sibling test modules use.
+//!
+//! A node claims a client ID to become its owner under a new epoch (fencing token). In a handover,
+//! the previous owner commits its final state first. `execute` takes the sender's node ID and
+//! incarnation (restart counter) before the command.
 
 use std::collections::BTreeMap;
 
@@ -66,12 +70,12 @@ pub(super) fn subscribe(name: &str, epoch: u64, text: &str, qos: QoS) -> Command
     }
 }
 
-pub(super) fn commit_cursors(name: &str, epoch: u64, positions: Vec<Cursor>) -> Command {
+pub(super) fn commit_cursors(name: &str, epoch: u64, cursors: Vec<Cursor>) -> Command {
     Command::CommitCursors {
         client: client(name),
         epoch: Epoch::new(Revision::new(epoch)),
         checkpoint: SessionCheckpoint {
-            cursors: positions,
+            cursors,
             awaiting_rel: vec![3],
         },
     }
@@ -167,8 +171,8 @@ fn session_resumes_on_another_node() {
     assert_eq!(second.subscriptions.len(), 3);
     // The claim immediately adds direct routes for the subscriptions that are not logged.
     let targets_now = targets(cluster.state.view(), "t/1");
-    let member = r#"Group { filter: "$share/g/t/1", members: [NodeId(0000000000000002)] }"#;
-    assert_eq!(targets_now, [member, "Log", &reader_target(2)]);
+    let group_target = r#"Group { filter: "$share/g/t/1", members: [NodeId(0000000000000002)] }"#;
+    assert_eq!(targets_now, [group_target, "Log", &reader_target(2)]);
 
     // A checkpoint from the previous owner is rejected.
     cluster.execute(1, 2, member_up(2));
@@ -415,6 +419,7 @@ proptest! {
     #[test]
     fn subscriptions_match_reference_model(steps in prop::collection::vec(step(), 1..60)) {
         let mut cluster = TestCluster::formed();
+        // Indexed by node ID; index 0 is unused.
         let mut incarnations = [1, 1, 1];
         let mut expected = BTreeMap::<usize, BTreeMap<usize, QoS>>::new();
         // A shared subscription group has a session of its own, which no step here ends.
@@ -481,6 +486,7 @@ proptest! {
             let subscriptions = expected.values().flatten();
             let mut logged = subscriptions.filter(|(_, qos)| **qos > QoS::AtMostOnce).peekable();
             let is_logged = logged.peek().is_some();
+            // `FILTERS[3]` is the shared subscription.
             has_group |= logged.any(|(filter, _)| *filter == 3);
             prop_assert_eq!(cluster.state.view().is_log_used(), is_logged || has_group);
             prop_assert_eq!(cluster.state.session_count(), expected.len() + usize::from(has_group));

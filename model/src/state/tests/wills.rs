@@ -1,5 +1,8 @@
 //! Tests of wills in the cluster state machine: exactly one node gets to publish a will, whichever
 //! node fails.
+//!
+//! A node claims a client ID to become its owner under a new epoch (fencing token). `execute` takes
+//! the sender's node ID and incarnation (restart counter) before the command.
 
 use super::harness::{TestCluster, claim, client, member_down, member_up};
 use super::*;
@@ -12,7 +15,7 @@ use crate::state::notice::Notice;
 
 fn will(payload: &str, delay_s: u32) -> Will {
     Will {
-        topic: TopicName::new("gone").unwrap(),
+        topic: TopicName::new("will/topic").unwrap(),
         message: Message {
             qos: QoS::AtLeastOnce,
             payload: payload.as_bytes().to_vec(),
@@ -37,14 +40,14 @@ fn claim_with_will(name: &str, expected: Option<u64>, will: Will) -> Command {
     }
 }
 
-fn take_will(name: &str, revision: u64) -> Command {
+fn take_will(name: &str, owner_epoch: u64) -> Command {
     Command::TakeWill {
         client: client(name),
-        epoch: epoch(revision),
+        epoch: epoch(owner_epoch),
     }
 }
 
-/// A cluster in which nodes 1 and 2 have both roles, so that both can serve clients.
+/// A cluster in which nodes 1 and 2 serve clients as well as running Raft.
 fn serving_cluster() -> TestCluster {
     let mut cluster = TestCluster::formed();
     for id in [1, 2] {

@@ -26,8 +26,8 @@ struct Shard<V> {
 }
 
 struct Entry<V> {
-    /// The pattern. May share its allocation with the subscriber's `TopicFilter`.
-    text: Arc<str>,
+    /// May share its allocation with the subscriber's `TopicFilter`.
+    pattern: Arc<str>,
     value: V,
 }
 
@@ -43,28 +43,30 @@ impl<V> ExactTable<V> {
         self.shards[shard_index(hash)].generation
     }
 
-    /// In this and the following methods, `hash` must be the hash of `text`.
-    pub(super) fn get(&self, hash: u64, text: &str) -> Option<&V> {
+    /// In this and the following methods, `hash` must be the hash of `pattern`.
+    pub(super) fn get(&self, hash: u64, pattern: &str) -> Option<&V> {
         let entries = &self.shards[shard_index(hash)].entries;
-        let found = entries.find(hash, |entry| &*entry.text == text);
+        let found = entries.find(hash, |entry| &*entry.pattern == pattern);
         found.map(|entry| &entry.value)
     }
 
-    pub(super) fn get_mut(&mut self, hash: u64, text: &str) -> Option<&mut V> {
+    pub(super) fn get_mut(&mut self, hash: u64, pattern: &str) -> Option<&mut V> {
         let shard = &mut self.shards[shard_index(hash)];
-        let found = shard.entries.find_mut(hash, |entry| &*entry.text == text);
+        let found = shard
+            .entries
+            .find_mut(hash, |entry| &*entry.pattern == pattern);
         if found.is_some() {
             shard.generation += 1;
         }
         found.map(|entry| &mut entry.value)
     }
 
-    /// Returns the value of `text`. If it is absent, inserts `default()` under the key
+    /// Returns the value of `pattern`. If it is absent, inserts `default()` under the key
     /// `make_key()`.
     pub(super) fn entry(
         &mut self,
         hash: u64,
-        text: &str,
+        pattern: &str,
         make_key: impl FnOnce() -> Arc<str>,
         default: impl FnOnce() -> V,
     ) -> &mut V {
@@ -73,26 +75,28 @@ impl<V> ExactTable<V> {
         let hashing = &self.hashing;
         let slot = shard.entries.entry(
             hash,
-            |entry| &*entry.text == text,
-            |entry| hashing.text(&entry.text),
+            |entry| &*entry.pattern == pattern,
+            |entry| hashing.text(&entry.pattern),
         );
         let occupied = match slot {
             TableEntry::Occupied(occupied) => occupied,
             TableEntry::Vacant(vacant) => vacant.insert(Entry {
-                text: make_key(),
+                pattern: make_key(),
                 value: default(),
             }),
         };
         &mut occupied.into_mut().value
     }
 
-    pub(super) fn remove(&mut self, hash: u64, text: &str) -> Option<V> {
+    pub(super) fn remove(&mut self, hash: u64, pattern: &str) -> Option<V> {
         let shard = &mut self.shards[shard_index(hash)];
-        let found = shard.entries.find_entry(hash, |entry| &*entry.text == text);
+        let found = shard
+            .entries
+            .find_entry(hash, |entry| &*entry.pattern == pattern);
         let (entry, _) = found.ok()?.remove();
         shard.generation += 1;
         let hashing = &self.hashing;
-        shrink_if_sparse(&mut shard.entries, |entry| hashing.text(&entry.text));
+        shrink_if_sparse(&mut shard.entries, |entry| hashing.text(&entry.pattern));
         Some(entry.value)
     }
 
@@ -103,12 +107,15 @@ impl<V> ExactTable<V> {
     pub(super) fn validate(&self) {
         for (index, shard) in self.shards.iter().enumerate() {
             for entry in &shard.entries {
-                let text = &*entry.text;
-                assert_eq!(check_pattern(text), Ok(()), "{text:?}");
-                assert!(!pattern_is_wildcard(text), "{text:?}");
-                let hash = self.hashing.text(text);
-                assert_eq!(shard_index(hash), index, "{text:?}");
-                assert!(self.get(hash, text).is_some(), "lookup of {text:?} failed");
+                let pattern = &*entry.pattern;
+                assert_eq!(check_pattern(pattern), Ok(()), "{pattern:?}");
+                assert!(!pattern_is_wildcard(pattern), "{pattern:?}");
+                let hash = self.hashing.text(pattern);
+                assert_eq!(shard_index(hash), index, "{pattern:?}");
+                assert!(
+                    self.get(hash, pattern).is_some(),
+                    "lookup of {pattern:?} failed"
+                );
             }
         }
     }

@@ -25,6 +25,7 @@ impl Hashing {
         }
     }
 
+    /// A hash function with only four possible values, to force collisions.
     #[cfg(test)]
     pub(super) fn colliding(seed: u64) -> Self {
         Self {

@@ -19,7 +19,9 @@ use super::segments::Segments;
 use super::sharded::ShardedTable;
 use super::slab::Slab;
 
+/// Nodes and values are addressed by `u32` slab handles. The root is the first node allocated.
 const ROOT: u32 = 0;
+/// The null handle.
 const NONE: u32 = u32::MAX;
 
 pub(super) struct WildcardTrie<V> {
@@ -54,13 +56,16 @@ struct Edge {
 #[derive(Clone, Copy)]
 enum Step {
     Plus,
+    /// A literal level, given by its segment ID.
     Literal(u32),
 }
 
 /// The node, and the field in it, that holds a filter's value handle.
 #[derive(Clone, Copy)]
 enum ValueSlot {
+    /// The `value` of this node.
     Exact(u32),
+    /// The `multi_level_value` of this node.
     MultiLevel(u32),
 }
 

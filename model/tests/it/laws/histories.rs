@@ -1,5 +1,5 @@
-//! Proptest strategies that generate random command histories for a cluster of three founding
-//! cores.
+//! Proptest strategies that generate random command histories for the replicated state machine of a
+//! cluster founded by three cores (Raft members).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -160,6 +160,7 @@ fn history_from_rows(rows: &[Vec<Command>]) -> History {
     }
 }
 
+/// The sender of a request: a node and its incarnation, which increases whenever the node restarts.
 fn origin(node: u64, incarnation: u64) -> Origin {
     Origin {
         node: NodeId::new(node),
@@ -182,7 +183,7 @@ fn member(id: u64) -> Member {
     }
 }
 
-fn join(id: u64, roles: Roles, admission: JoinCredential) -> Command {
+fn join(id: u64, roles: Roles, credential: JoinCredential) -> Command {
     let candidate = Candidate {
         id: NodeId::new(id),
         name: NodeName::new(format!("core{id}@host")).unwrap(),
@@ -193,7 +194,7 @@ fn join(id: u64, roles: Roles, admission: JoinCredential) -> Command {
     };
     Command::AddMember {
         candidate,
-        credential: admission,
+        credential,
     }
 }
 
@@ -221,6 +222,8 @@ fn request() -> impl Strategy<Value = Request> {
         commands,
     )
         .prop_map(|(node, incarnation, sequence, mut commands)| {
+            // A request from a new incarnation usually announces it first. The others test
+            // rejection.
             if incarnation > 1 && sequence % 4 != 0 {
                 commands.insert(0, member_up(incarnation));
             }
@@ -243,21 +246,22 @@ fn member_up(incarnation: u64) -> Command {
 fn command() -> impl Strategy<Value = Command> {
     let node = || (1..=5_u64).prop_map(NodeId::new);
     let any_incarnation = || (1..3_u64).prop_map(Incarnation::new);
+    // An epoch is the revision (Raft index) at which a node claimed a client ID.
     let epoch = || (1..40_u64).prop_map(|revision| Epoch::new(Revision::new(revision)));
     prop_oneof![
         12 => filter().prop_map(|filter| Command::AddRoute { filter }),
         4 => filter().prop_map(|filter| Command::RemoveRoute { filter }),
         8 => (client(), prop::option::weighted(0.3, epoch()))
-            .prop_map(|(client, expected)| Command::Claim { client, expected_epoch: expected }),
+            .prop_map(|(client, expected_epoch)| Command::Claim { client, expected_epoch }),
         4 => (client(), epoch()).prop_map(|(client, epoch)| Command::Release { client, epoch }),
         6 => (client(), prop::option::weighted(0.3, epoch()), will()).prop_map(
-            |(client, expected, will)| Command::ClaimWithWill { client, will, expected_epoch: expected }
+            |(client, expected_epoch, will)| Command::ClaimWithWill { client, will, expected_epoch }
         ),
         2 => (client(), epoch()).prop_map(|(client, epoch)| Command::TakeWill { client, epoch }),
         8 => (client(), prop::option::weighted(0.3, epoch()), prop::option::weighted(0.3, will()))
-            .prop_map(|(client, expected, will)| Command::ClaimSession {
+            .prop_map(|(client, expected_epoch, will)| Command::ClaimSession {
                 client,
-                request: session_request(expected, will),
+                request: session_request(expected_epoch, will),
             }),
         6 => (client(), epoch(), filter()).prop_map(|(client, epoch, filter)| Command::Subscribe {
             client,
@@ -272,10 +276,10 @@ fn command() -> impl Strategy<Value = Command> {
             expiry_s: Some(3),
         }),
         1 => Just(Command::ExpireSessions),
-        1 => (client(), any::<bool>()).prop_map(|(client, is_loss)| Command::AdvanceCursors {
+        1 => (client(), any::<bool>()).prop_map(|(client, drops_messages)| Command::AdvanceCursors {
             shard: 0,
             sessions: vec![(client, Offset::new(9))],
-            drops_messages: is_loss,
+            drops_messages,
         }),
         1 => node().prop_map(|to| Command::OfferWills { to }),
         1 => client().prop_map(|client| Command::Kick { client }),
@@ -315,7 +319,7 @@ fn token_role() -> impl Strategy<Value = TokenRole> {
     prop_oneof![3 => Just(TokenRole::Core), 1 => Just(TokenRole::Replicant)]
 }
 
-fn admission() -> impl Strategy<Value = JoinCredential> {
+fn credential() -> impl Strategy<Value = JoinCredential> {
     prop_oneof![
         4 => (1..4_u64).prop_map(|id| JoinCredential::Token(TokenId::new(id))),
         1 => Just(JoinCredential::Cookie),
@@ -328,8 +332,8 @@ fn admission() -> impl Strategy<Value = JoinCredential> {
 fn security_command() -> impl Strategy<Value = Command> {
     let token = || (1..4_u64).prop_map(TokenId::new);
     prop_oneof![
-        3 => (4..=6_u64, roles(), admission())
-            .prop_map(|(id, roles, admission)| join(id, roles, admission)),
+        3 => (4..=6_u64, roles(), credential())
+            .prop_map(|(id, roles, credential)| join(id, roles, credential)),
         3 => (token(), token_role(), 0..30_000_u64).prop_map(|(id, role, lifetime_ms)| {
             Command::CreateToken { id, role, key: [7; 32], lifetime_ms }
         }),

@@ -1,5 +1,9 @@
 //! Property tests of the cluster state machine: invariants that must hold for any history of
 //! commands. `histories` generates the histories.
+//!
+//! Cores (the Raft members) hold the whole state. Replicants (the other nodes) hold only a part of
+//! it, the *view*. A *digest* is a hash of the tables, and the *chain hash* covers all applied
+//! entries.
 
 mod histories;
 
@@ -42,14 +46,14 @@ proptest! {
     #[test]
     fn retiring_is_irreversible(history in history()) {
         let mut state = ClusterState::new(1);
-        let mut leaving = BTreeSet::new();
+        let mut retiring = BTreeSet::new();
         history.run(&mut state, |state, _| {
-            for node in &leaving {
+            for node in &retiring {
                 let member = state.view().member(*node);
                 prop_assert!(member.is_none_or(|member| member.retiring), "{member:?}");
             }
             let members = state.view().members();
-            leaving.extend(members.filter(|member| member.retiring).map(|member| member.id));
+            retiring.extend(members.filter(|member| member.retiring).map(|member| member.id));
             Ok(())
         })?;
     }
@@ -149,6 +153,8 @@ proptest! {
     #[test]
     fn garbage_with_valid_checksum_is_handled_safely(body in prop::collection::vec(any::<u8>(), 0..400)) {
         use quorate_model::protocol::frame::{self, Format};
+        // The frame tags of a batch, a compressed frame, a request, an outcome and a snapshot
+        // chunk.
         for kind in [*b"QBAT", *b"QLZ4", *b"QREQ", *b"QOUT", *b"QSNP"] {
             let framed = frame::encode_raw(Format::new(kind, 1), &body);
             prop_assert_eq!(wire::check_batch(&framed), wire::decode_batch(&framed).map(drop));
@@ -215,6 +221,6 @@ fn generated_histories_cover_all_outcomes() {
         done > 500 && claimed > 50 && wills_returned > 5 && rejected > 50 && sessions_granted > 50,
         "{done} {claimed} {wills_returned} {rejected} {sessions_granted}"
     );
-    // All 11 event kinds, plus a token that admitted a core.
+    // All 11 kinds of cluster event, plus "Used" for a join token that admitted a core.
     assert_eq!(seen_kinds.len(), 12, "{seen_kinds:?}");
 }

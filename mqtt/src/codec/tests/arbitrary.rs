@@ -207,8 +207,8 @@ fn reason_code(codes: &[u8]) -> BoxedStrategy<ReasonCode> {
 }
 
 /// Generates a non-empty list drawn from the given reason codes.
-fn reason_codes(reason_codes: &'static [u8]) -> BoxedStrategy<ReasonCodes<'static>> {
-    prop::collection::vec(prop::sample::select(reason_codes), 1..9)
+fn allowed_codes(allowed_codes: &'static [u8]) -> BoxedStrategy<ReasonCodes<'static>> {
+    prop::collection::vec(prop::sample::select(allowed_codes), 1..9)
         .prop_map(|codes| ReasonCodes::new(codes.leak()).unwrap())
         .boxed()
 }
@@ -372,8 +372,8 @@ fn unsubscribe(version: Version) -> BoxedStrategy<Unsubscribe<'static>> {
 
 fn suback(version: Version) -> BoxedStrategy<SubAck<'static>> {
     let codes = match version.is_v5() {
-        true => reason_codes(&[0, 1, 2, 0x80, 0x87, 0x8f, 0xa2]),
-        false => reason_codes(&[0, 1, 2, 0x80]),
+        true => allowed_codes(&[0, 1, 2, 0x80, 0x87, 0x8f, 0xa2]),
+        false => allowed_codes(&[0, 1, 2, 0x80]),
     };
     (packet_id(), codes, diagnostics(version))
         .prop_map(|(packet_id, reasons, diagnostics)| SubAck {
@@ -386,7 +386,7 @@ fn suback(version: Version) -> BoxedStrategy<SubAck<'static>> {
 
 fn unsuback(version: Version) -> BoxedStrategy<UnsubAck<'static>> {
     let codes = match version.is_v5() {
-        true => reason_codes(&[0, 0x11, 0x80, 0x91]),
+        true => allowed_codes(&[0, 0x11, 0x80, 0x91]),
         false => Just(ReasonCodes::default()).boxed(),
     };
     (packet_id(), codes, diagnostics(version))

@@ -178,7 +178,7 @@ fn empty_user_name_or_password_differs_from_absent() {
         ),
         (no_login_flags, "", no_user_name, no_password),
     ];
-    for (flags, notation, user_name, password) in cases {
+    for (flags, login_fields, user_name, password) in cases {
         for version in V3_VERSIONS {
             let connect = Connect {
                 user_name,
@@ -189,7 +189,7 @@ fn empty_user_name_or_password_differs_from_absent() {
                 V3_1 => "[MQIsdp] 03",
                 _ => "[MQTT] 04",
             };
-            let notation = format!("10 ({name_and_level} {flags} 003c [c1] {notation})");
+            let notation = format!("10 ({name_and_level} {flags} 003c [c1] {login_fields})");
             assert_round_trip(version, &notation, &Packet::Connect(connect));
         }
     }

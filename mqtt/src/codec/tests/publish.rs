@@ -31,6 +31,7 @@ pub(super) fn qos0_publish<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a>
 
 #[test]
 fn every_flag_combination_round_trips() {
+    // First byte, DUP, QoS, RETAIN.
     let table = [
         ("30", false, 0, false),
         ("31", false, 0, true),
@@ -153,14 +154,8 @@ fn topic_must_be_a_valid_topic_name() {
         ("[+]", wildcard),
         ("[a/#]", wildcard),
         ("[a+b]", wildcard),
-        (
-            "[a long name of which only the last has a wildcard/#]",
-            wildcard,
-        ),
-        (
-            "[#a long name of which only the first is a wildcard]",
-            wildcard,
-        ),
+        ("[a long topic name that ends with a wildcard/#]", wildcard),
+        ("[#a long topic name that starts with a wildcard]", wildcard),
         ("0001 00", Malformed::Nul.into()),
         ("0003 'a' 00 'b'", Malformed::Nul.into()),
         ("0012 00 'a long name, first'", Malformed::Nul.into()),
@@ -243,7 +238,7 @@ fn rejects_truncated_body_and_invalid_property_length() {
 }
 
 #[test]
-#[should_panic = "a packet id belongs to QoS 1 and 2"]
+#[should_panic = "must have a packet ID exactly when its QoS is 1 or 2"]
 fn encoding_qos1_without_packet_id_panics() {
     let publish = Publish {
         qos: QoS::AtLeastOnce,

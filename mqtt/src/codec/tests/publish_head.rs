@@ -102,6 +102,7 @@ fn head_matches_encoder_for_all_field_combinations() {
             }
         });
     }
+    // Versions, flag sets, aliases, subscription ID lists, property sets and payload sizes.
     assert_eq!(case_count, 3 * 10 * 2 * 3 * 12 * 4);
 }
 

@@ -96,6 +96,7 @@ fn new_session_reports_initial_state() {
     assert_eq!(session.number(), SessionNumber(7));
     assert!(session.is_attached());
     assert_eq!(session.session_expiry_s(), 100);
+    // The largest packet that MQTT can encode, including its fixed header.
     assert_eq!(session.negotiated().max_packet_bytes, 268_435_460);
     assert_eq!(session.queued_messages(), 0);
     assert_eq!(session.inflight_messages(), 0);

@@ -188,6 +188,7 @@ impl ConnectOptions {
         let mut connect = Connect::new(version, "c");
         connect.clean_start = !self.is_v5 && self.session_expiry_s == 0;
         connect.keep_alive_s = self.keep_alive_s;
+        // `receive_maximum` doubles as a small random will delay, in seconds.
         connect.will = Some(super::harness::will("w", u32::from(self.receive_maximum)));
         if self.is_v5 {
             connect.session_expiry_s = Some(self.session_expiry_s);

@@ -15,6 +15,8 @@ use crate::packet_id::PacketId;
 use crate::session::{Delivery, Input, LogPosition, Session};
 use crate::time::MonotonicTime;
 
+/// The log is split into shards. These tests use only shard 0, whose packet IDs repeat every 8,192
+/// offsets.
 const SHARD_COUNT: u8 = 4;
 
 fn log_position(offset: u64) -> LogPosition {
@@ -101,8 +103,8 @@ fn packet_id_is_derived_from_offset() {
     assert_eq!(client.checkpoint(9).1, (9, vec![]));
 }
 
-/// A node that resumes at the cursor resends offset 8, and needs `sent` to know that it must set
-/// DUP.
+/// A node that resumes at the cursor resends offset 8. The checkpoint's `sent` offset tells it that
+/// the message may have been sent before, so that it sets DUP.
 #[test]
 fn sent_offset_covers_messages_acked_out_of_order() {
     let mut client = persistent_client(v5());
@@ -264,8 +266,8 @@ fn cursor_advances_past_message_that_expired_in_queue() {
     assert_eq!(client.checkpoint(4).1, (3, vec![]));
 }
 
-/// The client may still hold its packet ID, and would treat the next message with that ID as a
-/// duplicate.
+/// The client may still hold the message's packet ID, and would treat the next message with that ID
+/// as a duplicate.
 #[test]
 fn redelivered_qos2_message_does_not_expire() {
     let builder = v5().with_limits(|limits| {

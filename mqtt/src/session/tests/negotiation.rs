@@ -261,6 +261,7 @@ fn only_v5_has_receive_maximum() {
 
 #[test]
 fn max_packet_size_is_capped_at_protocol_maximum() {
+    // 268,435,460 bytes is the largest packet that MQTT can encode, including its fixed header.
     for (requested, granted) in [
         (None, 268_435_460),
         (Some(u32::MAX), 268_435_460),

@@ -201,6 +201,7 @@ fn retransmission_uses_version_of_new_connection() {
     client.outbox.sizes.clear();
     client.close();
     client.reconnect_with(|connect| connect.version = crate::version::Version::V3_1_1);
+    // Fixed header (2 bytes), topic (3) and packet ID (2), with no properties.
     assert_eq!(client.outbox.sizes, [7]);
 }
 

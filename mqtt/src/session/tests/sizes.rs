@@ -193,6 +193,7 @@ fn v3_publish_has_no_properties() {
         .subscription_ids(&[1, 2])
         .expires(client.time_after_s(9));
     client.deliver(&with_properties);
+    // Fixed header (2 bytes) and topic (3).
     assert_eq!(client.outbox.sizes, [5]);
 }
 

@@ -1,4 +1,7 @@
 //! Admin API types for cluster status and membership.
+//!
+//! Cores are the members that run Raft. Replicants copy the cluster state from a core and serve
+//! MQTT clients for as long as they hold a lease from the leader.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,5 @@
-//! Admin API types for discovery, the process by which a node finds the addresses of cores.
+//! Admin API types for discovery, the process by which a node finds the addresses of cores (the
+//! nodes that run Raft).
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,5 @@
-//! Admin API type for making a node join a cluster.
+//! Admin API type for making a node join a cluster through one of its cores (the nodes that run
+//! Raft).
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -11,7 +12,8 @@ use super::Secret;
 pub struct JoinRequest {
     /// A core of the cluster to join, as `name@host` or `name@host:port`.
     pub core: String,
-    /// Join token created on that cluster. Not needed with a shared cookie or external CA.
+    /// Join token created on that cluster. Not needed if the nodes share a secret (`node.cookie`)
+    /// or an external CA.
     #[schema(value_type = Option<String>)]
     pub token: Option<Secret>,
     /// Allow the join to discard data that this node stored as a single-node cluster.

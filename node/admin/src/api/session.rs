@@ -1,5 +1,8 @@
 //! Admin API types for persistent sessions, which the cluster stores so that they outlive their
 //! connections and nodes.
+//!
+//! Their messages are kept in a replicated message log, and a session's cursors mark how far it has
+//! consumed that log.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

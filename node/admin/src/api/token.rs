@@ -1,4 +1,6 @@
-//! Admin API types for join tokens: expiring credentials that admit nodes to the cluster.
+//! Admin API types for join tokens: expiring credentials that admit a node to the cluster, either
+//! as a core (a Raft member) or as a replicant (a node that serves MQTT clients from a copy of the
+//! state).
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

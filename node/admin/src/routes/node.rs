@@ -1,5 +1,5 @@
 //! Admin API handlers under `/api/v1/node`, which act on the responding node: creating, joining and
-//! leaving a cluster, and discovery.
+//! leaving a cluster, and discovering the addresses of cores (the nodes that run Raft).
 
 use axum::Json;
 use axum::extract::State;

@@ -162,6 +162,7 @@ async fn tokens_are_not_cached() {
 async fn idle_connections_do_not_lock_out_clients() {
     let mut server = TestServer::start().await;
     let mut idle = Vec::new();
+    // More than the server's limit of 256 connections.
     for _ in 0..300 {
         idle.push(TcpStream::connect(server.address).await.unwrap());
     }

@@ -1,5 +1,8 @@
 //! A minimal blocking MQTT client for abusive-client tests. It sends exactly the packets or raw
 //! bytes that it is given, and never acknowledges anything by itself.
+//!
+//! Received packets are identified by their first byte: 0x20 is CONNACK, 0x90 SUBACK and 0xe0
+//! DISCONNECT.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -12,6 +12,7 @@ use super::target_node::{BASE_GROWTH_MB, TargetNode};
 const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
 /// The maximum size in bytes of a CONNECT packet.
 const MAX_CONNECT_BYTES: usize = 256 * 1024;
+/// The MQTT 5.0 property identifier of a User Property.
 const USER_PROPERTY: u8 = 38;
 
 /// Encodes an MQTT Variable Byte Integer.
@@ -48,6 +49,7 @@ fn user_properties(max_bytes: usize) -> Vec<u8> {
 /// Builds an MQTT 5.0 CONNECT. `property_length` is written as given and need not match
 /// `properties`.
 fn connect_packet(property_length: &[u8], properties: &[u8]) -> Vec<u8> {
+    // After the protocol name: protocol level 5, Clean Start, and a keep-alive of 60 s.
     let header = [
         &length_prefixed(b"MQTT")[..],
         &[5, 2, 0, 60],
@@ -162,6 +164,7 @@ fn check_client_id(
     assert_eq!(packet_types, [0x32, 0x40], "{version} {client_id:.20}");
     // A second connection with the same ID takes over exactly this client.
     let mut successor = Client::connect(target.mqtt_address, version, client_id);
+    // 0x8e is Session Taken Over.
     let takeover_code = version.is_v5().then_some(0x8e);
     assert_eq!(
         client.expect_close(),
@@ -199,6 +202,7 @@ fn client_ids_with_special_characters_are_opaque() {
         ] {
             check_client_id(&target, version, client_id, None);
         }
+        // Client Identifier Not Valid in MQTT 5.0, Identifier Rejected in earlier versions.
         let invalid_id_code = if version.is_v5() { 0x85 } else { 2 };
         check_client_id(&target, version, &longest, Some(invalid_id_code));
         // This ID is reserved: the cluster stores the shared subscription's own session under it.

@@ -104,6 +104,7 @@ fn silence_after_connect_hits_keep_alive_timeout() {
 fn reset_connections_are_released() {
     check_connections_released("resets", false, |stream, number| {
         let bytes = connect_bytes(number);
+        // Reset before, during or after the CONNECT.
         let sent_len = [0, bytes.len() / 2, bytes.len()][number % 3];
         try_write(stream, &bytes[..sent_len]);
         reset_on_close(stream);

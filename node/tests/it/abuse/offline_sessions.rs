@@ -1,5 +1,6 @@
-//! Tests of persistent sessions whose clients stay offline while messages accumulate: the backlog
-//! quota drops the oldest messages, and operators can find and drop the largest backlog.
+//! Tests of persistent sessions whose clients stay offline while messages accumulate in their
+//! backlog: the backlog quota drops the oldest messages, and operators can find and drop the
+//! largest backlog.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -35,7 +36,8 @@ fn backlog_byte_quota_keeps_newest_messages() {
 #[test]
 fn operator_can_find_and_drop_largest_backlog() {
     let target = TargetNode::start(&[]);
-    // This session lags as far behind the log as `reader`, but no message matches its filter.
+    // This session is as far behind in the shared message log as `reader`, but no message matches
+    // its filter.
     disconnect(persistent_subscriber(&target, "early", "never"));
     disconnect(persistent_subscriber(&target, "reader", "news/#"));
     let _member = persistent_subscriber(&target, "worker", "$share/workers/jobs");
@@ -103,7 +105,8 @@ fn check_backlog_quota(quota_setting: &str) {
     });
     let mut publishers: Vec<Client> = publishers.collect();
     let mut publish = |number: usize| {
-        // Messages in different shards are ordered by their timestamps, which count milliseconds.
+        // The message log is sharded, and orders messages across shards by their millisecond
+        // timestamps.
         thread::sleep(Duration::from_millis(2));
         let payload = format!("{number:>1000}");
         let article = message("news/of/today", QoS::AtLeastOnce, payload.as_bytes());

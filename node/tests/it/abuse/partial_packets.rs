@@ -123,6 +123,7 @@ fn partial_packet_limit_disconnects_largest_holders() {
     let max_clients = LIMIT_MB as usize * 1024 / SENT_KB;
     target.wait_clients_at_most(max_clients);
     // The remaining clients complete their packet and send a PINGREQ, which must be answered.
+    // The packet is a 4-byte fixed header plus the length encoded in `REMAINING_LENGTH_1_MB`.
     let mut remainder = vec![0; 4 + 0xf_fffb - bytes.len()];
     remainder.extend([0xc0, 0]);
     let mut served_count = 0;

@@ -171,6 +171,7 @@ fn topic_alias_amplification_uses_bounded_memory() {
             subscriber
         })
         .collect();
+    // A QoS 0 PUBLISH, without and with the retain flag.
     for first_byte in [0x30, 0x31] {
         let mut client = Client::connect(target.mqtt_address, Version::V5, "publisher");
         let define_alias = Publish {

@@ -44,7 +44,8 @@ impl TargetNode {
         Self::launch(dir, settings, exclusive_cpu_if_full())
     }
 
-    /// Like `start`, for an attack that saturates a CPU even without `TEST_FULL`.
+    /// Like `start`, for an attack that saturates a CPU even at the reduced size used when
+    /// `TEST_FULL=1` is not set.
     pub(crate) fn start_cpu_heavy(settings: &[&str]) -> Self {
         let settings = settings.iter().map(ToString::to_string).collect();
         Self::launch(
@@ -185,7 +186,7 @@ pub(crate) fn loopback(port: u16) -> SocketAddr {
 }
 
 /// Caps a connection count at this test's share of the open file limit. Half the limit is left to
-/// other tests; the rest serves eight concurrent attacks, or one at full size.
+/// other tests; the rest serves eight concurrent attacks, or one with `TEST_FULL=1`.
 pub(crate) fn cap_connections(wanted: usize) -> usize {
     let limit = getrlimit(Resource::Nofile).current;
     let limit = limit.map_or(usize::MAX, |limit| limit as usize);

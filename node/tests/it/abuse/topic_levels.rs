@@ -55,6 +55,7 @@ fn publish_with_too_many_levels_is_rejected() {
 #[test]
 fn filter_with_too_many_levels_is_rejected() {
     let mut target = TargetNode::start(&[]);
+    // With the trailing `#`, this fills the maximum string length.
     let wildcards = "+/".repeat(32_767);
     let filters = [
         deepest_topic(),

@@ -1,6 +1,6 @@
-//! Tests of discovery with unsuitable seed addresses: replicants, other clusters, incompatible
-//! nodes, garbage and silence. None may count as a core of the new cluster, and the status must
-//! explain each one.
+//! Tests of discovery with unsuitable seed addresses: replicants (nodes that are not Raft members),
+//! other clusters, incompatible nodes, garbage and silence. None may count as a core (Raft member)
+//! of the new cluster, and the status must explain each one.
 
 use std::net::UdpSocket;
 
@@ -12,6 +12,7 @@ use crate::support::node::{FAST_TIMING, Node};
 use crate::support::stub_replicant::StubReplicant;
 use crate::support::wait::{holds_for, wait_until};
 
+/// The cookie is a shared secret that lets nodes join without a token.
 const COOKIE_SETTING: &str = "node.cookie=a secret of all these nodes";
 
 /// Settings for a core that waits for a second core among `seeds`.

@@ -1,5 +1,8 @@
 //! Tests the exact output and exit code of the membership commands on a node that has not joined a
-//! cluster, for each combination of role and discovery strategy.
+//! cluster, for each combination of discovery strategy and role: core (runs Raft), replicant
+//! (serves MQTT clients) or both.
+//!
+//! Exit codes follow `sysexits.h`: 64 usage, 69 unavailable, 77 not allowed, 78 configuration.
 
 use crate::common::CommandOutput;
 use crate::support::node::Node;
@@ -22,9 +25,9 @@ const MISSING_CORE_ERROR: &str = "error: missing --core: the core to join\n\
 
 /// Configures a node whose discovery settings all point to unused ports.
 fn isolated_node(dir: &std::path::Path, role: &str, strategy: &str) -> Node {
-    let mut isolated_node = Node::new(dir, &format!("{}-{strategy}", role.replace(',', "-")));
+    let mut node = Node::new(dir, &format!("{}-{strategy}", role.replace(',', "-")));
     let unused_port = free_port();
-    isolated_node.settings = vec![
+    node.settings = vec![
         format!("node.roles={role}"),
         "node.cookie=a secret of all these nodes".to_owned(),
         format!("cluster.discovery_strategy={strategy}"),
@@ -38,11 +41,10 @@ fn isolated_node(dir: &std::path::Path, role: &str, strategy: &str) -> Node {
     ];
     if role != "core" {
         let port = free_port();
-        isolated_node
-            .settings
+        node.settings
             .push(format!("listeners.tcp.default.bind=127.0.0.1:{port}"));
     }
-    isolated_node
+    node
 }
 
 /// Returns the exit code with stdout on success, or with stderr on failure.

@@ -1,5 +1,6 @@
-//! Fixture that starts three cores and three replicants at once, in random order, and checks that
-//! they form exactly one cluster with a given discovery strategy.
+//! Fixture that starts three cores (Raft members) and three replicants (which serve MQTT clients)
+//! at once, in random order, and checks that they form exactly one cluster with a given discovery
+//! strategy.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -58,6 +59,7 @@ impl<'a> ConcurrentStart<'a> {
         })
     }
 
+    /// `locate` maps a node's index to its host, port and network namespace.
     fn with_locations(
         strategy: &'static str,
         locate: impl Fn(usize) -> (String, u16, Option<String>),
@@ -118,10 +120,10 @@ impl<'a> ConcurrentStart<'a> {
     }
 
     /// Bootstraps one cluster and returns the time until every node had joined.
-    fn run_round(&self, run_round: u32, settings: &[String]) -> Duration {
+    fn run_round(&self, round: u32, settings: &[String]) -> Duration {
         (self.before_round)();
         let dir = tempfile::tempdir().unwrap();
-        let cluster_name = format!("{}{run_round}", self.strategy);
+        let cluster_name = format!("{}{round}", self.strategy);
         let mut nodes: Vec<Node> = (0..self.nodes.len())
             .map(|number| {
                 let mut node = self.configure_node(dir.path(), number);
@@ -131,7 +133,7 @@ impl<'a> ConcurrentStart<'a> {
             })
             .collect();
         let mut order: Vec<usize> = (0..nodes.len()).collect();
-        order.sort_by_cached_key(|_| RandomState::new().hash_one(run_round));
+        order.sort_by_cached_key(|_| RandomState::new().hash_one(round));
         let (count, start) = (nodes.len(), Instant::now());
         for index in order {
             nodes[index].start();
@@ -175,6 +177,8 @@ impl<'a> ConcurrentStart<'a> {
             node.settings.extend_from_slice(settings);
             node
         };
+        // The existing core, the replicant, and a joining core whose address discovery does not
+        // list.
         let mut nodes = [node_at(2, 2), node_at(CORES, 1), node_at(1, CORES + 1)];
         nodes[0].start();
         wait_until("the first core responds", || nodes[0].status());

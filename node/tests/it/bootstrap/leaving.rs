@@ -1,5 +1,7 @@
 //! Tests of how nodes leave a cluster and stay out of it: `node leave`, disabling discovery, and
 //! the automatic removal (autoclean) of members that stay down.
+//!
+//! Cores are the Raft members; replicants only replicate the cluster state and serve MQTT clients.
 
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use crate::support::node::{FAST_TIMING, Node};
 use crate::support::ports::free_port;
 use crate::support::wait::{holds_for, wait_until};
 
+/// The cookie is a shared secret that lets nodes join without a token.
 const COOKIE_SETTING: &str = "node.cookie=a secret of all these nodes";
 
 fn member_names(node: &Node) -> Result<Vec<String>, String> {

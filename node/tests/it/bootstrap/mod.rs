@@ -1,10 +1,11 @@
 //! Bootstrap tests: new nodes start at the same time, in any order, and must form exactly one
-//! cluster. This file has a test for each discovery strategy.
+//! cluster of cores (Raft members) and replicants (which only replicate its state). This file has a
+//! test for each discovery strategy, that is, each way of finding the cores' addresses.
 //!
 //! - `concurrent_start`, `lan`: fixtures that start the nodes and simulate a network.
 //! - `bad_seeds`, `commands`, `leaving`, `multicast`: further tests of discovery.
-//! - `api_server`, `authority`, `etcd_cluster`, `name_server`: test servers from the discovery
-//!   crate.
+//! - `api_server`, `authority`, `etcd_cluster`, `name_server`: the discovery crate's test servers
+//!   and test CA.
 //!
 //! Tests that need external servers or root are ignored by default; `.ci/full discovery` runs them.
 //! To measure how long bootstrap takes:
@@ -185,6 +186,7 @@ fn cluster_forms_from_kubernetes_service() {
     let server = ApiServer::start();
     let fixture = ConcurrentStart::on_one_port("k8s");
     let cores: Vec<NodeLocation> = fixture.cores().collect();
+    // Each pod is (IP address, hostname, is terminating).
     let pods = cores.iter().map(|core| (core.host.as_str(), "pod", false));
     server.state().slices = vec![endpoint_slice(fixture.port(), &pods.collect::<Vec<_>>())];
     server.state().namespace = "plant";

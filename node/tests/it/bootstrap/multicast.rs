@@ -1,5 +1,5 @@
-//! Tests of multicast discovery: waiting for `cluster.bootstrap_expect` cores, and how far queries
-//! travel depending on the TTL and loopback settings.
+//! Tests of multicast discovery: waiting for `cluster.bootstrap_expect` cores (Raft members) before
+//! forming a cluster, and how far queries travel depending on the TTL and loopback settings.
 
 use std::collections::BTreeSet;
 use std::path::Path;

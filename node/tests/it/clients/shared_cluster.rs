@@ -1,5 +1,6 @@
-//! The cluster shared by the third-party client tests of one process: a core that also serves
-//! clients, and a replicant, each with TCP, TLS, WebSocket and secure WebSocket listeners.
+//! The cluster shared by the third-party client tests of one process: a core (Raft member) that
+//! also serves clients, and a replicant (which only serves clients), each with TCP, TLS, WebSocket
+//! and secure WebSocket listeners.
 //!
 //! Publishers and subscribers connect to different nodes, so the tests also cover forwarding.
 

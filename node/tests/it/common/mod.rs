@@ -136,12 +136,12 @@ impl ScriptedServer {
     }
 }
 
-/// A join operation in progress at the step called `name`. If `done` is set, the operation reports
-/// that progress out of 3400.
-pub(crate) fn running_operation(name: &str, done: Option<u64>) -> Operation {
+/// The admin API's progress report for a cluster join that is at `step`. If `done` is set, it
+/// reports that many out of a total of 3400.
+pub(crate) fn running_operation(step: &str, done: Option<u64>) -> Operation {
     Operation {
         kind: OperationKind::Join,
-        step: name.to_owned(),
+        step: step.to_owned(),
         done,
         total: done.map(|_| 3_400),
         last_error: None,

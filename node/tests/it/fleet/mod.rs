@@ -1,5 +1,11 @@
 //! Large-scale scenarios: a fleet of thousands of MQTT devices with persistent sessions
 //! disconnects, fails over or catches up, against a cluster of processes with default settings.
+//!
+//! The cluster has three cores (Raft members) and three replicants, which serve the clients.
+//! Devices start on the `PRIMARY` replicant and fail over to `STANDBY`. A *probe* checks that new
+//! clients are still served. `require_stability` fails the test on an election, on a lease expiry,
+//! or if a replicant falls so far behind that it needs a snapshot.
+//!
 //! `scenario` drives the cluster, `workload` runs the clients over `connection`, and `ledger`
 //! checks delivery.
 //!
@@ -133,6 +139,8 @@ fn client_with_huge_filters_does_not_force_snapshots() {
     }
 }
 
+/// Each shared subscription long-polls the cores. Those polls must not crowd out lease renewals, or
+/// the replicant would be fenced (stop acknowledging).
 #[test]
 #[ignore = "full-size scenario; needs a release binary"]
 fn polls_of_many_shared_subscriptions_do_not_fence_the_replicant() {

@@ -79,7 +79,8 @@ impl Scenario {
         }
     }
 
-    /// From now on, every wait fails on an election, a snapshot or a new incarnation.
+    /// From now on, every wait fails if the cores hold an election, or if a replicant loads a
+    /// snapshot, is marked down or rejoins.
     pub(super) fn require_stability(&mut self) {
         self.baseline = Some(self.stability_counters());
     }
@@ -281,7 +282,8 @@ impl Scenario {
         counters
     }
 
-    /// The history gains an event when a node is marked down or starts a new incarnation.
+    /// Counts the events about the node `name` in the cluster's history, which gains one whenever a
+    /// node is marked down or rejoins.
     fn membership_events(&self, name: &str) -> u64 {
         let history = self.cluster.cores.nodes[0].history();
         history

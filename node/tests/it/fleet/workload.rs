@@ -35,6 +35,7 @@ const CONCURRENT_SUBSCRIBES: usize = 100;
 pub(super) struct Fleet {
     pub(super) sessions: usize,
     pub(super) filters_per_session: usize,
+    /// The length to which topic names are padded.
     pub(super) topic_bytes: usize,
     pub(super) filters: FilterKind,
 }
@@ -73,6 +74,7 @@ impl Fleet {
 }
 
 pub(super) struct PlannedMessage {
+    /// The message's ID in the [`Ledger`]. It is sent at the start of the payload.
     pub(super) id: usize,
     pub(super) topic: usize,
     pub(super) due: Instant,
@@ -80,7 +82,7 @@ pub(super) struct PlannedMessage {
 
 /// State shared between the client tasks and the test thread.
 pub(super) struct State {
-    /// The replicant that devices connect to, as a load balancer would choose it.
+    /// The address of the node that devices connect to, as a load balancer would choose it.
     pub(super) target: SocketAddr,
     /// Devices that are subscribed and connected to `target`.
     pub(super) connected: usize,
@@ -193,6 +195,7 @@ impl Workload {
         Ok(connection)
     }
 
+    /// Acknowledges and records the messages for `device` until the connection fails.
     async fn consume(&self, mut connection: Connection, device: usize) -> io::Result<Infallible> {
         let topics = self.fleet.device_topics(device);
         loop {
@@ -215,8 +218,8 @@ impl Workload {
         }
     }
 
-    /// Publishes each message of `plan`, which must be sorted by `due`. The publishers' replicant
-    /// is never killed, so a refused message or a lost connection fails the test.
+    /// Publishes each message of `plan`, which must be sorted by `due`. The publishers' node is
+    /// never killed, so a refused message or a lost connection fails the test.
     pub(super) async fn run_publisher(
         self: Arc<Self>,
         address: SocketAddr,

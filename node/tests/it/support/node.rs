@@ -22,7 +22,7 @@ use crate::common::{CommandOutput, quorate, run_to_exit};
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const HOUR_S: u64 = 3_600;
 
-/// Setting that selects `Timing::FAST`.
+/// Setting that shortens the cluster's timeouts, so that tests run faster.
 pub(crate) const FAST_TIMING: &str = "cluster.timing=fast";
 
 /// The configuration of a node and, while it runs, its process. Dropping it kills the process, and
@@ -46,8 +46,8 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Configures a core with free ports and a data directory under `base_dir`, without starting
-    /// it.
+    /// Configures a core (a Raft member) with free ports and a data directory under `base_dir`,
+    /// without starting it.
     pub(crate) fn new(base_dir: &Path, short_name: &str) -> Self {
         raise_open_file_limit();
         Self {
@@ -218,6 +218,7 @@ impl Node {
         value.trim().parse().unwrap()
     }
 
+    /// The cluster's recent events, such as a node joining or going down.
     pub(crate) fn history(&self) -> Vec<HistoryEvent> {
         let client = self.admin_client();
         flatten_response(
@@ -297,6 +298,7 @@ impl Node {
         self.memory_kb("VmHWM:")
     }
 
+    /// Resets the peak to the current resident set size; see proc_pid_clear_refs(5).
     pub(crate) fn reset_peak_rss(&self) {
         fs::write(format!("/proc/{}/clear_refs", self.pid()), "5").unwrap();
     }

@@ -39,8 +39,8 @@ impl RawQuicClient {
         Self::new(builder.with_no_client_auth(), protocols)
     }
 
-    /// A client whose certificate claims to be a core of `cluster`, but is signed by an unrelated
-    /// CA.
+    /// A client whose certificate claims to be a core (Raft member) of `cluster`, but is signed by
+    /// an unrelated CA.
     pub(crate) fn with_foreign_ca(cluster: ClusterId) -> Self {
         let now = Timestamp::new(
             std::time::SystemTime::UNIX_EPOCH
@@ -77,7 +77,7 @@ impl RawQuicClient {
 
     pub(crate) async fn connect(&self, target: SocketAddr) -> Result<Connection, ConnectionError> {
         let config = self.config.clone();
-        let connecting = self.endpoint.connect_with(config, target, "stranger");
+        let connecting = self.endpoint.connect_with(config, target, "outsider");
         connecting.unwrap().await
     }
 }

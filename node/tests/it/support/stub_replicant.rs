@@ -1,5 +1,6 @@
 //! An in-process QUIC endpoint that identifies itself as a replicant (a node that is not a Raft
-//! member). Only cores admit new nodes, so tests use it as an invalid join target.
+//! member). Only cores (the Raft members) admit new nodes, so tests use it as an invalid join
+//! target.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;

@@ -63,6 +63,7 @@ pub(crate) struct SubscriberReport {
     pub(crate) numbers: Arc<Mutex<ReceivedNumbers>>,
     /// The longest time from a CONNACK to the first message.
     pub(crate) max_resume_delay: Duration,
+    /// The number of connections used, including the first.
     pub(crate) connections: u32,
 }
 
@@ -164,8 +165,8 @@ impl Reconnector<'_> {
     }
 }
 
-/// Publishes `count` numbered messages and then `END_MARKER`, one every `interval`. After a
-/// failover, it retransmits everything that is still unacknowledged.
+/// Publishes `count` numbered messages and then `END_MARKER` to `{name}/{qos}`, one every
+/// `interval`. After a failover, it retransmits everything that is still unacknowledged.
 pub(crate) fn publish_sequence(
     name: &str,
     nodes: &[SocketAddr],

@@ -112,15 +112,15 @@ fn publish_until_stopped(
 /// Receives numbered messages up to the end marker, asserting their order. Returns their number and
 /// the longest gap between two of them.
 fn receive_until_end(mut subscriber: Client) -> (u32, Duration) {
-    let (mut received, mut max_wait) = (0_u32, Duration::ZERO);
+    let (mut received, mut max_gap) = (0_u32, Duration::ZERO);
     loop {
         let start = Instant::now();
         let packet = subscriber.receive();
-        max_wait = max_wait.max(start.elapsed());
+        max_gap = max_gap.max(start.elapsed());
         let publish = packet.as_publish();
         subscriber.acknowledge(&publish);
         if publish.payload == b"end" {
-            return (received, max_wait);
+            return (received, max_gap);
         }
         assert_eq!(publish.payload, received.to_be_bytes());
         received += 1;
@@ -183,7 +183,8 @@ pub(crate) fn upstream_of_first_replicant(cluster: &mut TwoTierCluster) -> usize
     })
 }
 
-/// Waits until each of `replicants` has applied a revision beyond its entry in `revisions_before`.
+/// Waits until each of `replicants` has applied a revision (Raft log index) beyond its entry in
+/// `revisions_before`.
 fn wait_replication_resumed(
     cluster: &TwoTierCluster,
     replicants: &[usize],
@@ -235,6 +236,7 @@ pub(crate) fn all_cores_crash(cluster: &mut TwoTierCluster) {
 
 /// Injects I/O errors into one core. It logs the error and exits, and clients are unaffected.
 pub(crate) fn disk_failure(cluster: &mut TwoTierCluster) {
+    // The shim is an `LD_PRELOAD` library that makes the process's disk I/O fail on demand.
     let shim = Shim::new();
     let victim = cluster.cores.follower_index();
     let core = &mut cluster.cores.nodes[victim];
@@ -247,14 +249,14 @@ pub(crate) fn disk_failure(cluster: &mut TwoTierCluster) {
         ("enospc", "No space left on device"),
     ] {
         let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
-            shim.set(fault);
-            let mut new_client = connect_v5(cluster.address(0), "unaware");
-            new_client.subscribe_to("unaware", QoS::AtLeastOnce);
+            shim.set_fault(fault);
+            let mut new_client = connect_v5(cluster.address(0), "during-fault");
+            new_client.subscribe_to("during-fault", QoS::AtLeastOnce);
             let core = &mut cluster.cores.nodes[victim];
             core.wait_for_exit();
             let log = core.log_tail();
             assert!(log.contains(expected_error), "{log}");
-            shim.set("none");
+            shim.set_fault("none");
             core.start();
             cluster.cores.wait_healthy();
         });

@@ -1,5 +1,6 @@
 //! Tests of two-tier clusters, in which cores hold the replicated state and replicants serve MQTT
-//! clients. Every node is a real process, subjected to crashes, pauses and partitions.
+//! clients. Every node is a real process, subjected to crashes, pauses and partitions. A replicant
+//! that cannot renew its lease with the cores is *fenced*: it stops acknowledging messages.
 //!
 //! - `fixture`, `failover_clients`, `udp_proxy`: the cluster, clients and network under test.
 //! - `routing`, `sessions`, `faults`, `partitions`, `admin_api`: scenarios that this file runs.
@@ -115,7 +116,7 @@ fn sessions_survive_a_crash_of_the_publisher_node() {
 #[test]
 fn sessions_survive_a_core_crash() {
     with_cluster(|cluster| {
-        // The first core formed the cluster and leads the shards.
+        // The first core formed the cluster and leads the shards of the message log.
         for core in 0..quick_or_full(1, 3) {
             sessions::core_crash(cluster, &format!("core{core}"), &[core]);
         }

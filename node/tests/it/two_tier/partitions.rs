@@ -1,5 +1,6 @@
-//! Network partition scenarios for a cluster of cores and replicants: relaying between replicants,
-//! and what clients see when their replicant loses contact with the cores.
+//! Network partition scenarios for a cluster of cores (Raft members) and replicants (which serve
+//! the clients): relaying between replicants, and what clients see when their replicant loses
+//! contact with the cores.
 //!
 //! A replicant whose lease may have expired is *fenced*: it stops acknowledging messages.
 

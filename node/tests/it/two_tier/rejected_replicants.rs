@@ -30,7 +30,8 @@ fn replicant_without_discovery_fails_to_start() {
     assert!(!node.dir.exists(), "{}", node.dir.display());
 }
 
-/// A token or cookie is only required until the replicant has been admitted once.
+/// A join token or the cookie (the cluster's shared secret) is only required until the replicant
+/// has been admitted once.
 #[test]
 fn replicant_without_token_or_cookie_fails_to_start() {
     let dir = tempfile::tempdir().unwrap();
@@ -58,6 +59,7 @@ fn replicant_with_wrong_token_or_cluster_name_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let core = Node::start_standalone(dir.path(), "core1");
     let foreign_core = Node::start_standalone(dir.path(), "other1");
+    // Each case is the replicant's cluster name, its token and the reason that it must log.
     let cases = [
         (
             "quorate",

@@ -152,16 +152,17 @@ pub(crate) fn shared_subscription_delivers_once(cluster: &TwoTierCluster) {
 /// not acknowledged are redelivered to a member on another node.
 pub(crate) fn shared_subscription_skips_offline_members(cluster: &TwoTierCluster) {
     const TOTAL: u16 = 60;
-    let mut members = [0, 1].map(|node| connect_v5(cluster.address(node), &format!("crew{node}")));
+    let mut members =
+        [0, 1].map(|node| connect_v5(cluster.address(node), &format!("worker{node}")));
     for member in &mut members {
-        member.subscribe_to("$share/crew/job", QoS::AtLeastOnce);
+        member.subscribe_to("$share/workers/job", QoS::AtLeastOnce);
     }
     let mut offline_member = Client::open(cluster.address(2), Version::V5);
     offline_member.connect(&Connect {
         session_expiry_s: Some(600),
-        ..Connect::new(Version::V5, "absent")
+        ..Connect::new(Version::V5, "offline")
     });
-    offline_member.subscribe_to("$share/crew/job", QoS::AtLeastOnce);
+    offline_member.subscribe_to("$share/workers/job", QoS::AtLeastOnce);
     offline_member.disconnect();
     for node in [1, 2] {
         let mut publisher = connect_v5(cluster.address(node), "producer");
@@ -190,12 +191,12 @@ pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut TwoT
     const TOTAL: u16 = 300;
     const DEPARTING_MEMBERS: usize = 6;
     let mut remaining_member = connect_v5(cluster.address(0), "stays");
-    remaining_member.subscribe_to("$share/shift/task", QoS::AtLeastOnce);
+    remaining_member.subscribe_to("$share/tasks/task", QoS::AtLeastOnce);
     // Enough members to cover all of the node's broker threads.
     let departing_members: Vec<Client> = (0..DEPARTING_MEMBERS)
         .map(|number| {
-            let mut member = connect_v5(cluster.address(2), &format!("shift{number}"));
-            member.subscribe_to("$share/shift/task", QoS::AtLeastOnce);
+            let mut member = connect_v5(cluster.address(2), &format!("departing{number}"));
+            member.subscribe_to("$share/tasks/task", QoS::AtLeastOnce);
             member
         })
         .collect();
@@ -250,7 +251,7 @@ pub(crate) fn delivery_from_v5_to_v3(cluster: &TwoTierCluster) {
     v3_subscriber.connect(&Connect::new(Version::V3_1_1, "old"));
     v3_subscriber.subscribe(&[("old/#", SubscriptionOptions::from_qos(QoS::ExactlyOnce))]);
     let mut publisher = connect_v5(cluster.address(2), "new");
-    publisher.publish(&message("old/friend", QoS::ExactlyOnce, b"hi"));
+    publisher.publish(&message("old/topic", QoS::ExactlyOnce, b"hi"));
     let received = v3_subscriber.receive();
     v3_subscriber.acknowledge(&received.as_publish());
 }

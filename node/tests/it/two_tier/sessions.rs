@@ -1,6 +1,6 @@
-//! Persistent session scenarios for a cluster of three cores and three replicants. Whatever fails,
-//! a session resumes on another node and receives every acknowledged message in order, and QoS 2
-//! messages exactly once.
+//! Persistent session scenarios for a cluster of three cores (Raft members) and three replicants
+//! (which serve the clients). Whatever fails, a session resumes on another node and receives every
+//! acknowledged message in order, and QoS 2 messages exactly once.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -299,7 +299,7 @@ fn connect_persistent(node: SocketAddr, id: &str) -> Client {
 /// Short-lived publishers on different nodes publish one after another, like a shell loop. An
 /// offline session must receive their messages in that order.
 pub(crate) fn offline_session_keeps_order_across_publishers(cluster: &TwoTierCluster) {
-    let mut subscriber = connect_persistent(cluster.address(0), "away");
+    let mut subscriber = connect_persistent(cluster.address(0), "offline");
     subscriber.subscribe_to("loop", QoS::AtLeastOnce);
     subscriber.disconnect();
     for number in 0..24_u8 {
@@ -310,7 +310,7 @@ pub(crate) fn offline_session_keeps_order_across_publishers(cluster: &TwoTierClu
         publisher.publish(&message("loop", QoS::AtLeastOnce, &[number]));
         publisher.disconnect();
     }
-    let mut resumed_subscriber = connect_persistent(cluster.address(1), "away");
+    let mut resumed_subscriber = connect_persistent(cluster.address(1), "offline");
     for number in 0..24 {
         resumed_subscriber.expect_and_ack("loop", &[number]);
     }

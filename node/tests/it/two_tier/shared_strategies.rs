@@ -45,6 +45,7 @@ fn check_strategy(strategy: &str, expected_members: usize) {
         replicant.node.settings.push(setting);
         cluster.add(replicant);
     }
+    // Messages are forwarded between nodes for clean sessions, and logged for persistent ones.
     for (prefix, session_expiry_s) in [("forwarded", None), ("logged", Some(600))] {
         let mut members: [Client; MEMBERS] = std::array::from_fn(|member| {
             let id = format!("{prefix}{member}");

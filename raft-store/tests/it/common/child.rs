@@ -68,7 +68,7 @@ fn write_large_values(directory: &Path) -> StoreError {
     };
     for index in 0.. {
         let tree = Tree::Snapshot;
-        let key = log_key(index);
+        let key = large_value_key(index);
         let value = large_value(index);
         let result = engine.write(vec![Write::Put { tree, key, value }]);
         if let Err(error) = result.and_then(|()| engine.sync()) {
@@ -80,7 +80,7 @@ fn write_large_values(directory: &Path) -> StoreError {
     StoreError::Stopped
 }
 
-pub fn log_key(index: u64) -> Vec<u8> {
+pub fn large_value_key(index: u64) -> Vec<u8> {
     index.to_be_bytes().to_vec()
 }
 

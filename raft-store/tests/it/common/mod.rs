@@ -55,9 +55,9 @@ pub struct HashChainMachine {
 const CHUNK_BYTES: usize = 200_000;
 
 /// The chunks of a snapshot, in reverse order.
-struct ChainEncoder(Vec<Vec<u8>>);
+struct ChunkEncoder(Vec<Vec<u8>>);
 
-impl SnapshotEncoder for ChainEncoder {
+impl SnapshotEncoder for ChunkEncoder {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.pop()
     }
@@ -124,7 +124,7 @@ impl Machine for HashChainMachine {
             vec![vec![7; CHUNK_BYTES]; self.snapshot_padding_bytes.div_ceil(CHUNK_BYTES)];
         chunks.push(header);
         Capture {
-            encoder: Box::new(ChainEncoder(chunks)),
+            encoder: Box::new(ChunkEncoder(chunks)),
             last_index: None,
         }
     }

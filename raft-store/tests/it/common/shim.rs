@@ -27,7 +27,7 @@ impl Shim {
     }
 
     /// Selects the fault to inject, such as "eio", "slow 100" or "none".
-    pub fn set(&self, fault: &str) {
+    pub fn set_fault(&self, fault: &str) {
         self.disk.set_fault(fault).unwrap();
     }
 

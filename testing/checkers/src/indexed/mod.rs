@@ -26,6 +26,7 @@ pub struct IndexedHistory {
     pub subscribe_requests: Vec<SubscribeRequest>,
     pub reads: Vec<RetainedRead>,
     pub faults: Vec<Fault>,
+    /// The state digests that nodes reported.
     pub views: Vec<View>,
     pub state_dumps: Vec<StateDump>,
     /// Time, node and cause of each unexpected node exit.
@@ -119,7 +120,8 @@ impl IndexedHistory {
                 if let Some(Operation::Publish(id)) = self.operations.get(operation)
                     && let Some(sent) = self.messages.get_mut(id)
                 {
-                    let node_of = |id: &u32| self.connections.get(id).map(|id| &id.node);
+                    let node_of =
+                        |id: &u32| self.connections.get(id).map(|connection| &connection.node);
                     sent.changed_node |= node_of(&sent.connection) != node_of(connection);
                     sent.retransmitted_at = Some(at);
                     sent.connection = *connection;
@@ -155,7 +157,7 @@ impl IndexedHistory {
                 self.admin_commands
                     .push((at, description.clone(), error.clone()));
             }
-            // A rejected message may still have been delivered, so only note the rejection.
+            // A rejected message may still have been delivered, so only record the rejection.
             Event::Fail { operation, .. } => {
                 if let Some(Operation::Publish(id)) = self.operations.get(operation)
                     && let Some(sent) = self.messages.get_mut(id)

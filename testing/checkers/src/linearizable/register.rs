@@ -12,8 +12,8 @@ pub enum RegisterStep {
     /// `None` removes the value.
     Write(Option<u64>),
     Read(Option<u64>),
-    /// Removes the value if it is less than the given one. This models how a node's new incarnation
-    /// (after a restart or rejoin) drops the routes of its earlier incarnations.
+    /// Removes the value if it is less than the given one. This models how a node that restarts or
+    /// rejoins drops its old routes; the values are then its incarnations (restart counts).
     Expire(u64),
 }
 

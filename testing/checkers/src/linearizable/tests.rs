@@ -86,6 +86,7 @@ fn search_matches_brute_force_for_registers() {
     );
 }
 
+/// A claim is a compare-and-set on the owner of a client ID; the epoch is its version number.
 #[test]
 fn search_matches_brute_force_for_claims() {
     let specification = Claims {

@@ -49,12 +49,13 @@ pub(super) fn check(
                 let is_still_subscribed = subscription
                     .until
                     .is_none_or(|until| required_at + DISPATCH_GRACE <= until);
-                let is_skipped = newest
+                // A later message of the same stream has arrived, so this one is overdue.
+                let has_later_message = newest
                     .get(&stream(sent))
                     .is_some_and(|newest_sequence| sent.sequence < *newest_sequence);
                 let is_overdue = || {
                     stayed_connected(history, session)
-                        || is_skipped && is_fault_free(history, session, sent, required_at)
+                        || has_later_message && is_fault_free(history, session, sent, required_at)
                 };
                 if !is_still_subscribed || !is_overdue() {
                     continue;

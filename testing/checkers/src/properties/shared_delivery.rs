@@ -53,14 +53,14 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                     members.iter().map(|member| &*member.node).collect(),
                 ),
             };
-            let is_logged = persistent_since.is_some_and(|since| since <= sent.sent_at);
-            let is_logged = is_logged && sent.message.qos > 0;
-            if !is_logged && is_excused_by_fault(history, sent, nodes) {
+            let is_persisted = persistent_since.is_some_and(|since| since <= sent.sent_at);
+            let is_persisted = is_persisted && sent.message.qos > 0;
+            if !is_persisted && is_excused_by_fault(history, sent, nodes) {
                 continue;
             }
             // A member that stayed until the end must have drained the group's backlog.
             let must_arrive = must_arrive
-                || is_logged && sent.acknowledged_at.is_some() && stable_since.is_some();
+                || is_persisted && sent.acknowledged_at.is_some() && stable_since.is_some();
             let has_arrived = !clients.is_empty() || redelivered.contains(sent.message.id.as_str());
             result.checked += 1;
             if clients.len() > 1 || must_arrive && !has_arrived {

@@ -1,5 +1,5 @@
-//! Bootstrap scenario: a discrete-event simulation of new cores that discover each other gradually
-//! and must agree on one cluster.
+//! Bootstrap scenario: a discrete-event simulation of new cores (Raft nodes) that discover each
+//! other gradually and must agree on one cluster.
 //!
 //! It runs the real `BootstrapState` state machine under message loss, partitions and crashes, and
 //! checks that two clusters never form and that all cores eventually join one. Nothing is async, so

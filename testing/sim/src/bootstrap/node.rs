@@ -1,5 +1,8 @@
-//! One node of the bootstrap scenario: its durable state, which survives crashes, and the volatile
-//! state of its running process.
+//! One node of the simulator's bootstrap scenario: its durable state, which survives crashes, and
+//! the volatile state of its running process.
+//!
+//! New cores (Raft nodes) probe each other in rounds. A founder forms the cluster once enough of
+//! them have promised to support it.
 
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;

@@ -1,5 +1,8 @@
 //! Generates the plan of a bootstrap scenario run from a seed: when new nodes start, when they
 //! discover each other, and which faults occur while they try to form one cluster.
+//!
+//! Each core (Raft node) promises its support to one founder, which forms the cluster once it has
+//! enough promises. Replicants (non-Raft nodes) only respond to probes.
 
 use std::fmt;
 

@@ -1,5 +1,6 @@
-//! Event loop of the bootstrap scenario. New cores probe each other in rounds, and a founder forms
-//! the cluster once enough cores have given it a durable promise.
+//! Event loop of the simulator's bootstrap scenario. New cores (Raft nodes) probe each other in
+//! rounds, and a founder forms the cluster once enough cores have durably promised to support it
+//! and no other.
 //!
 //! A run fails if two clusters form, or if some core has not joined a cluster by the deadline.
 
@@ -43,7 +44,7 @@ enum Event {
     Probe(u64, u64, u64, Option<PromiseIndex>),
     /// A probe response arrives: sender, receiver, round and index into `Run::responses`.
     Response(u64, u64, u64, usize),
-    /// The node's round ends, because all nodes have responded or it timed out.
+    /// The node's round with this ID ends, because all nodes have responded or it timed out.
     EndRound(u64, u64),
     /// The write at this index of `Run::writes` becomes durable.
     WriteSynced(u64, usize),
@@ -85,6 +86,7 @@ enum DiskUpdate {
     Join(ClusterId),
 }
 
+/// Runs `plan` until all cores have joined or a check fails. `mutant` selects a bug to inject.
 pub fn run(plan: &BootstrapPlan, mutant: ActiveMutant) -> BootstrapOutcome {
     let nodes = plan.cores + plan.replicants;
     let mut run = Run {

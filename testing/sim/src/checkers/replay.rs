@@ -1,9 +1,12 @@
-//! Computes which final values of each object are consistent with the responses that clients
-//! received.
+//! Computes which final values of each object are consistent with the responses that the
+//! simulator's clients received.
 //!
-//! Acknowledged operations are replayed in revision order. Operations with the same revision share
-//! one Raft entry in unknown order, so any of them may be last. An unacknowledged operation may
-//! have taken effect after all the others.
+//! Acknowledged operations are replayed in order of revision (Raft log index). Operations with the
+//! same revision share one Raft entry in unknown order, so any of them may be last. An
+//! unacknowledged operation may have taken effect after all the others.
+//!
+//! A *claim* makes a node the owner of an MQTT client ID, and its revision is the owner's *epoch*.
+//! A restarted node registers a new *incarnation*, which expires its earlier routes and claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +16,7 @@ use quorate_checkers::linearizable::claims::{NodeIncarnation, Ownership};
 
 #[derive(Debug)]
 pub struct Replay<'a> {
+    /// The changes that were actually committed at each revision.
     journal: &'a Journal,
     /// The acknowledged values, by object and revision.
     effects: BTreeMap<Object, BTreeMap<u64, BTreeSet<Response>>>,

@@ -1,5 +1,5 @@
-//! Invariant: within one incarnation, a node applies revisions consecutively, and restoring a
-//! snapshot never moves it backwards.
+//! Invariant: between two restarts, a node applies revisions (Raft log indices) consecutively, and
+//! restoring a snapshot never moves it backwards.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 //! reply.
 //!
 //! Every state change must be matched by its own client operation: either one acknowledged at that
-//! revision, or one that was never acknowledged.
+//! revision (Raft log index), or one that was never acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +55,7 @@ impl Invariant for AtMostOnceApply {
         let mut unmatched = count_writes(record.history);
         for (object, changes) in record.journal.registers() {
             for (revision, value) in changes {
+                // Routes are also removed without a write, when their node restarts.
                 let may_be_route_expiry = matches!(object, Object::Route(..)) && value.is_none();
                 let writes = unmatched.entry((object, *value)).or_default();
                 if !may_be_route_expiry && !writes.take(*revision) {

@@ -1,6 +1,6 @@
-//! Invariant: no acknowledged operation is lost. Each appears in the log at its acknowledged
-//! revision, and every node ends at or beyond that revision with values that the acknowledged
-//! operations allow.
+//! Invariant: no acknowledged operation is lost. Each appears in the journal of committed changes
+//! at its acknowledged revision (Raft log index), and every node ends at or beyond that revision
+//! with values that the acknowledged operations allow.
 
 use super::{FinalState, Invariant, RunRecord};
 use crate::checkers::replay::Replay;
@@ -72,6 +72,7 @@ fn is_in_journal(
         (Action::Write(object @ (Object::Setting(_) | Object::Retained(_)), Some(value)), _) => {
             journal.was_set_at(object, Some(value), revision)
         }
+        // A claim takes ownership of an MQTT client ID. Its epoch is the revision that granted it.
         (Action::Claim { client, .. }, Response::Claimed(epoch)) => {
             epoch == revision
                 && journal.owner_at(client, revision)

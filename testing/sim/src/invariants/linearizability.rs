@@ -1,5 +1,6 @@
-//! Invariant: reads, writes and client ID claims are linearizable. Checked first by revision, then
-//! by a search over each object's history.
+//! Invariant: reads, writes and ownership claims on MQTT client IDs are linearizable. Checked first
+//! against the revision (Raft log index) in each response, then by a Wing-Gong-Lowe (`wgl`) search
+//! over each object's history.
 
 use super::{Invariant, RunRecord};
 use crate::checkers::revision;

@@ -1,5 +1,5 @@
-//! Invariant: all nodes that applied a revision applied the same entries up to it, and after
-//! recovery the logs on their disks are byte-identical wherever they overlap.
+//! Invariant: all nodes that applied a revision (Raft log index) applied the same entries up to it,
+//! and after recovery the logs on their disks are byte-identical wherever they overlap.
 
 use std::collections::BTreeMap;
 

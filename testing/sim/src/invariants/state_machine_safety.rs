@@ -1,5 +1,7 @@
-//! Invariant: all nodes have the same state at the same revision. In addition, applying the emitted
-//! changes to an empty view reproduces the cores' view, as replicants (non-Raft nodes) require.
+//! Invariant: all nodes have the same state at the same revision (Raft log index).
+//!
+//! The *view* is the part of the state that replicants (non-Raft nodes) hold. They build it from
+//! the changes that each entry emits, so applying those to an empty view must reproduce it.
 
 use std::collections::BTreeMap;
 
@@ -71,14 +73,14 @@ impl StateMachineSafety {
 
 fn check_digests(
     summary: &StateSummary,
-    (digest, view, first_node): (u128, u128, u64),
+    (state_digest, view_digest, first_node): (u128, u128, u64),
 ) -> Result<(), String> {
-    if (summary.state_digest, summary.view_digest) == (digest, view) {
+    if (summary.state_digest, summary.view_digest) == (state_digest, view_digest) {
         return Ok(());
     }
     Err(format!(
         "at revision {} the state and view digests are {:032x} and {:032x}, \
-         but node {first_node} has {digest:032x} and {view:032x}",
+         but node {first_node} has {state_digest:032x} and {view_digest:032x}",
         summary.revision, summary.state_digest, summary.view_digest
     ))
 }

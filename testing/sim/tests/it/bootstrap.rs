@@ -1,4 +1,7 @@
 //! Bootstrap scenario: new cores must never form two clusters, and must all end up in one.
+//!
+//! Each core gives a durable *promise* to support only one founder of the cluster. The second test
+//! checks that the scenario detects deliberate bugs (mutants) in that protocol.
 
 use quorate_faults::scale;
 use quorate_model::mutant::{ActiveMutant, Mutant};
@@ -22,9 +25,9 @@ fn cores_form_exactly_one_cluster_under_faults() {
     if scale::is_full() {
         assert!(
             promises_released > 10 && crashes > 10_000,
-            "{promises_released} {crashes}"
+            "{promises_released} promises released, {crashes} crashes"
         );
-        assert!(slowest_ms > 30_000, "{slowest_ms}");
+        assert!(slowest_ms > 30_000, "slowest run took {slowest_ms} ms");
     }
 }
 

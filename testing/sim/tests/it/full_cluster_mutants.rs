@@ -1,5 +1,9 @@
-//! Mutation tests of the full-cluster scenario: each deliberate bug (mutant) must violate one of
-//! the expected invariants, and the same plan must pass without it.
+//! Mutation tests of the full-cluster scenario (`--full-cluster`): each deliberate bug (mutant) must
+//! violate one of the expected invariants, and the same plan of faults and load must pass without
+//! it.
+//!
+//! The cluster consists of cores, which run Raft, and replicants, which follow the cores' changes
+//! and serve MQTT clients.
 
 #![cfg(debug_assertions)]
 #![allow(
@@ -9,8 +13,8 @@
 
 use quorate_model::mutant::{ActiveMutant, Mutant};
 use quorate_sim::fault::{Fault, FaultKind};
-use quorate_sim::mesh::feed_lag;
-use quorate_sim::mesh::plan::MeshPlan;
+use quorate_sim::full_cluster::feed_lag;
+use quorate_sim::full_cluster::plan::FullClusterPlan;
 use quorate_sim::oracle::Violation;
 use quorate_sim::runner;
 
@@ -24,12 +28,14 @@ const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
     (Mutant::NoFencing, &["single owner", "acked delivery"]),
     (Mutant::ForgetBatches, &["no duplicates"]),
     (
-        // This mutant also skips the visibility wait for a client that moves from another node.
+        // This mutant also skips the wait for all nodes to learn that a client has moved from
+        // another node.
         Mutant::SubackAtCommit,
         &["subscriber delivery", "acked delivery", "single owner"],
     ),
     (Mutant::RetainedByClock, &["retained convergence"]),
-    // If a node has no group member left, its copy goes to another node and arrives as a duplicate.
+    // If a node has no subscriber of the shared subscription left, its copy goes to another node
+    // and arrives as a duplicate.
     (Mutant::SharedPerNode, &["shared delivery", "no duplicates"]),
     (Mutant::WillTwice, &["will delivery", "no duplicates"]),
     (Mutant::WillNever, &["will delivery"]),
@@ -54,8 +60,9 @@ const HALF: usize = EXPECTED_VIOLATIONS.len() / 2;
 
 /// Returns the plan for `seed`, with tailored faults if the mutant needs a rare situation: a long
 /// pause or outage, or a node that dies while partitioned.
-fn plan_for(seed: u64, mutant: Mutant) -> MeshPlan {
-    let mut plan = MeshPlan::new(seed);
+fn plan_for(seed: u64, mutant: Mutant) -> FullClusterPlan {
+    let mut plan = FullClusterPlan::new(seed);
+    // Node IDs start at 1, cores first.
     let replicant = plan.cores + 1 + seed % plan.replicants;
     let fault = |from_ms, to_ms, kind| Fault {
         from_ms,
@@ -105,7 +112,7 @@ fn plan_for(seed: u64, mutant: Mutant) -> MeshPlan {
 }
 
 /// Returns the first plan that detects `mutant`, with the violation.
-fn find_violation(mutant: Mutant) -> Option<(MeshPlan, Violation)> {
+fn find_violation(mutant: Mutant) -> Option<(FullClusterPlan, Violation)> {
     let mut plans = SEEDS.map(|seed| plan_for(seed, mutant));
     plans.find_map(|plan| {
         let outcome = runner::run_full_cluster(&plan, ActiveMutant::new(mutant), false);
@@ -162,6 +169,7 @@ fn diverged_replicant_recovers_and_keeps_up() {
     let mutant = ActiveMutant::new(Mutant::FeedOffByOne);
     let measured = feed_lag::measure(8, 4_000, mutant).unwrap();
     assert!(measured.divergences > 0);
-    // Throughput shows recovery, as new changes are proposed only once earlier ones are visible.
+    // Throughput shows recovery, as new changes are proposed only once all nodes have applied the
+    // earlier ones.
     assert!(measured.changes_per_second > 3_000.0, "{measured:?}");
 }

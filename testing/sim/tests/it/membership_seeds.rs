@@ -1,23 +1,30 @@
-//! Runs the core membership scenario (nodes bootstrap, join, leave and move under faults) on fixed
-//! seeds, checking its invariants, its coverage and that runs are deterministic.
+//! Runs the core membership scenario (`--membership`: nodes bootstrap, join, leave and move under faults)
+//! on fixed seeds, checking its invariants, its coverage and that runs are deterministic.
+//!
+//! A *fault point* is a protocol step at which a crash can be injected.
 
 use quorate_core::FaultPoint;
 use quorate_faults::scale;
+use quorate_sim::membership::coverage::MembershipCoverage;
+use quorate_sim::membership::plan::MembershipPlan;
 use quorate_sim::runner;
-use quorate_sim::tier::coverage::TierCoverage;
-use quorate_sim::tier::plan::TierPlan;
 
 #[test]
 fn membership_seeds_hold_invariants_and_cover_fault_points() {
     let seeds = scale::rounds(3, 40);
     let mut runs = 0;
-    let mut coverage = TierCoverage::default();
-    runner::run_membership_seeds(2001..=2000 + seeds, 2, TierPlan::new, |seed, outcome| {
-        assert_eq!(outcome.violation, None, "{}", TierPlan::new(seed));
-        runs += 1;
-        coverage += &outcome.coverage;
-        true
-    });
+    let mut coverage = MembershipCoverage::default();
+    runner::run_membership_seeds(
+        2001..=2000 + seeds,
+        2,
+        MembershipPlan::new,
+        |seed, outcome| {
+            assert_eq!(outcome.violation, None, "{}", MembershipPlan::new(seed));
+            runs += 1;
+            coverage += &outcome.coverage;
+            true
+        },
+    );
     assert_eq!(runs, seeds);
     // The coverage thresholds need all seeds.
     if !scale::is_full() {
@@ -44,21 +51,21 @@ fn membership_seeds_hold_invariants_and_cover_fault_points() {
 
 /// Seeds that failed in the past:
 /// - 3, 8, 39: the response to a joining node was lost.
-/// - 19, 165, 265: the core that it joined through restarted at another address (19) or left.
+/// - 19, 165, 265: the core that a node joined through restarted at another address (19) or left.
 /// - 25: calls failed in hash map iteration order.
 /// - 121, 590: a removed node never learnt of its removal, or knew no node that could report it.
 /// - 466: QUIC held a port for longer than a join waited for it.
 #[test]
 fn regression_seeds_pass_and_are_deterministic() {
     for seed in [3, 8, 19, 25, 39, 121, 165, 265, 466, 590] {
-        let first = runner::run_membership(&TierPlan::new(seed), false);
-        assert_eq!(first.violation, None, "{}", TierPlan::new(seed));
+        let first = runner::run_membership(&MembershipPlan::new(seed), false);
+        assert_eq!(first.violation, None, "{}", MembershipPlan::new(seed));
         // Only seed 25 is a determinism regression.
         if seed != 25 && !scale::is_full() {
             continue;
         }
         let second =
-            std::thread::spawn(move || runner::run_membership(&TierPlan::new(seed), false));
+            std::thread::spawn(move || runner::run_membership(&MembershipPlan::new(seed), false));
         let second = second.join().expect("second run panicked");
         assert_eq!(
             (first.trace_hash, first.event_count),
@@ -71,9 +78,14 @@ fn regression_seeds_pass_and_are_deterministic() {
 #[test]
 fn bootstrap_seeds_form_one_cluster_and_cover_fault_points() {
     let seeds = scale::rounds(3, 30);
-    let mut coverage = TierCoverage::default();
-    runner::run_membership_seeds(1..=seeds, 2, TierPlan::bootstrap, |seed, outcome| {
-        assert_eq!(outcome.violation, None, "{}", TierPlan::bootstrap(seed));
+    let mut coverage = MembershipCoverage::default();
+    runner::run_membership_seeds(1..=seeds, 2, MembershipPlan::bootstrap, |seed, outcome| {
+        assert_eq!(
+            outcome.violation,
+            None,
+            "{}",
+            MembershipPlan::bootstrap(seed)
+        );
         coverage += &outcome.coverage;
         true
     });

@@ -1,5 +1,5 @@
-//! Mutation tests of the Raft and membership scenarios: each deliberate bug (mutant) must violate
-//! one of the expected invariants, and the same seed must pass without it.
+//! Mutation tests of the Raft scenario and the membership scenario (`--membership`): each deliberate bug
+//! (mutant) must violate one of the expected invariants, and the same seed must pass without it.
 
 #![cfg(debug_assertions)]
 #![allow(
@@ -8,9 +8,9 @@
 )]
 
 use quorate_model::mutant::{ActiveMutant, Mutant};
+use quorate_sim::membership::plan::MembershipPlan;
 use quorate_sim::oracle::{NO_PANICS, Violation};
 use quorate_sim::runner;
-use quorate_sim::tier::plan::TierPlan;
 
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=100;
 /// One thread per test is enough, as the tests already run in parallel.
@@ -94,7 +94,7 @@ fn detects_missing_deduplication() {
 
 #[test]
 #[ignore = "takes minutes: run by .ci/full"]
-fn detects_claim_without_epoch_check() {
+fn detects_unconditional_client_id_claim() {
     assert_detected(Mutant::ClaimWithoutCompare);
 }
 
@@ -109,9 +109,9 @@ fn detects_snapshot_off_by_one() {
 #[test]
 #[ignore = "takes minutes: run by .ci/full"]
 fn detects_promises_to_multiple_founders() {
-    let plan = |seed| TierPlan {
+    let plan = |seed| MembershipPlan {
         mutant: ActiveMutant::new(Mutant::PromisesToAll),
-        ..TierPlan::bootstrap(seed)
+        ..MembershipPlan::bootstrap(seed)
     };
     let mut failure = None;
     runner::run_membership_seeds(420..=1_000, 2, plan, |seed, outcome| {
@@ -120,6 +120,6 @@ fn detects_promises_to_multiple_founders() {
     });
     let (seed, violation) = failure.unwrap();
     assert_eq!(violation.invariant, "bootstrap forms one cluster");
-    let control = runner::run_membership(&TierPlan::bootstrap(seed), false);
+    let control = runner::run_membership(&MembershipPlan::bootstrap(seed), false);
     assert_eq!(control.violation, None);
 }

@@ -22,6 +22,8 @@ fn hello() -> Hello {
     }
 }
 
+/// One refusal of each kind, with the name of its golden file. The files keep the names that they
+/// were created with.
 fn refusals() -> Vec<(&'static str, Refusal)> {
     let range = |min, max| ProtocolRange { min, max };
     vec![

@@ -20,7 +20,7 @@ use quorate_transport::{
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-/// Hang timeout for operations that are expected to complete.
+/// Timeout for operations that are expected to complete; it only guards against a hang.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeouts long enough that a busy machine is not mistaken for a dead peer.

@@ -1,5 +1,9 @@
-//! Tests of the bootstrap state machine, in which new cores probe each other and give promises to
-//! one founder that creates the cluster. Unless stated otherwise, three cores are expected.
+//! Tests of the bootstrap state machine, with which new cores (Raft nodes) agree on the one founder
+//! that creates the cluster.
+//!
+//! The cores probe each other until the set of responders has been stable for the settle time. The
+//! core with the lowest ID then proposes itself and collects promises: durable votes, of which each
+//! core gives one at a time. Unless stated otherwise, three cores are expected.
 
 use super::*;
 use crate::cluster::member::Roles;

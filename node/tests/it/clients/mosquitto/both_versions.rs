@@ -6,6 +6,7 @@
 use super::Connector;
 use crate::clients::matrix::Version;
 
+/// An empty payload, a single byte, every byte value, and 900 kB.
 fn payloads() -> [Vec<u8>; 4] {
     let every_byte: Vec<u8> = (0..=255).collect();
     let large = b"0123456789".repeat(90_000);
@@ -137,6 +138,7 @@ pub(super) fn session_resume(connector: &Connector, prefix: &str) {
     let client_id = format!("{prefix}-durable");
     let topics = [1, 2].map(|qos| format!("{prefix}/{qos}"));
     let filters = topics.each_ref().map(String::as_str);
+    // `-c` requests a persistent session, and `-x` sets its expiry interval in seconds.
     let mut persistent_args = vec!["-q", "2", "-c"];
     if connector.version == Version::V5 {
         persistent_args.extend(["-x", "600"]);

@@ -48,10 +48,11 @@ pub(super) fn message_properties(connector: &Connector, prefix: &str) {
 /// delivered with a reduced expiry interval.
 pub(super) fn message_expiry(connector: &Connector, prefix: &str) {
     let topic = format!("{prefix}/a");
-    let client_id = format!("{prefix}-away");
-    let will_topic = format!("{prefix}-left");
+    let client_id = format!("{prefix}-persistent");
+    let will_topic = format!("{prefix}-will");
     let mut watcher =
         connector.subscribe(&format!("{prefix}-watcher"), &[&will_topic], &["-q", "1"]);
+    // `-c` requests a persistent session, and `-x` sets its expiry interval in seconds.
     let persistent_args = ["-q", "1", "-c", "-x", "600"];
     let mut will_args = persistent_args.to_vec();
     will_args.extend(["--will-topic", &will_topic, "--will-payload", "gone"]);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::client::{ConnectOptions, Connector, Will};
 
+/// An empty payload, a single byte, every byte value, and 900 kB.
 fn payloads() -> [Bytes; 4] {
     let every_byte: Vec<u8> = (0..=255).collect();
     [
@@ -247,7 +248,8 @@ pub(super) async fn shared_subscription(connector: &Connector, prefix: &str) {
     let mut all_received = received.concat();
     all_received.sort();
     assert_eq!(all_received, sent);
-    // Once the first member is gone, the second receives every message.
+    // Once the first member is gone, the second receives every message. Connecting again with the
+    // first member's ID waits until the broker has dropped its subscription.
     first.disconnect().await;
     connector
         .connect(&format!("{prefix}-1"))

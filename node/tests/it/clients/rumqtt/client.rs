@@ -78,7 +78,7 @@ impl Connector {
             messages: VecDeque::new(),
             pubrel_count: 0,
             session_present: false,
-            connack: None,
+            connack_properties: None,
         };
         let Event::Connected {
             session_present,
@@ -88,7 +88,7 @@ impl Connector {
             panic!("expected a CONNACK");
         };
         client.session_present = session_present;
-        client.connack = properties;
+        client.connack_properties = properties;
         client
     }
 }
@@ -122,7 +122,8 @@ pub(super) struct Message {
     pub(super) properties: PublishProperties,
 }
 
-/// A packet from the broker, or a change in the state of the connection.
+/// A packet from the broker, or a change in the state of the connection. The `u8` values are reason
+/// codes.
 #[derive(Debug)]
 pub(super) enum Event {
     Connected {
@@ -156,7 +157,7 @@ pub(super) struct Client {
     /// The number of PUBREL packets received.
     pubrel_count: usize,
     pub(super) session_present: bool,
-    pub(super) connack: Option<ConnAckProperties>,
+    pub(super) connack_properties: Option<ConnAckProperties>,
 }
 
 impl Client {

@@ -80,9 +80,9 @@ pub(super) async fn message_expiry(connector: &Connector, prefix: &str) {
         ..PublishProperties::default()
     };
     let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
-    let client_id = format!("{prefix}-away");
+    let client_id = format!("{prefix}-persistent");
     let will = Will {
-        topic: format!("{prefix}-left"),
+        topic: format!("{prefix}-will"),
         retain: false,
         properties: None,
     };
@@ -172,6 +172,7 @@ pub(super) async fn retain_handling(connector: &Connector, prefix: &str) {
     client
         .publish_retained(&format!("{prefix}/a"), "kept")
         .await;
+    // Each step subscribes with a Retain Handling option and lists the retained payloads expected.
     let steps: [(_, &[&str]); 5] = [
         (Never, &[]),
         (OnNewSubscribe, &[]),
@@ -212,8 +213,9 @@ pub(super) async fn topic_alias_to_broker(connector: &Connector, prefix: &str) {
     let mut subscriber = connector.connect(&format!("{prefix}-subscriber")).await;
     subscriber.subscribe(&format!("{prefix}/#"), 1).await;
     let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
-    let connack = publisher.connack.as_ref().unwrap();
+    let connack = publisher.connack_properties.as_ref().unwrap();
     assert!(connack.topic_alias_max.unwrap() >= 2);
+    // Last topic level and alias of each PUBLISH. An empty level sends only the alias.
     let steps = [("a", 1), ("", 1), ("b", 2), ("", 2), ("c", 1), ("", 1)];
     for (level, alias) in steps {
         let properties = PublishProperties {
@@ -350,7 +352,7 @@ pub(super) async fn will_properties(connector: &Connector, prefix: &str) {
 pub(super) async fn assigned_client_id(connector: &Connector) {
     let clients = [connector.connect("").await, connector.connect("").await];
     let ids = clients.each_ref().map(|client| {
-        let connack = client.connack.as_ref().unwrap();
+        let connack = client.connack_properties.as_ref().unwrap();
         connack.assigned_client_identifier.clone().unwrap()
     });
     assert!(ids.iter().all(|id| !id.is_empty()));

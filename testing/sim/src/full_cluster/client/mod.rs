@@ -1,0 +1,516 @@
+//! Simulated MQTT 5 client of the full-cluster simulation. It connects, subscribes and publishes
+//! according to its plan, reconnects after failures, and reports everything it sends and receives
+//! to the oracle for invariant checking.
+//!
+//! - `session` tracks packet IDs and unacknowledged packets across connections.
+//! - `socket` encodes and decodes packets on a non-blocking socket.
+//! - `behaviour` implements the periodic actions, such as reconnecting and resubscribing.
+
+mod behaviour;
+mod session;
+mod socket;
+
+use std::sync::Arc;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, Publish, PublishProperties};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+use session::ClientSession;
+use socket::PacketSocket;
+
+use crate::full_cluster::event::{ClientEvent, CloseReason, Delivery, Observation, Publication};
+use crate::full_cluster::machine::Machine;
+use crate::full_cluster::plan::{ClientPlan, PublishPlan};
+use crate::full_cluster::world::World;
+use quorate_checkers::rng::Rng;
+
+/// Maximum number of unacknowledged QoS 1 and 2 messages.
+const MAX_IN_FLIGHT: usize = 8;
+/// How long to wait for a CONNACK before trying another broker.
+const CONNECT_TIMEOUT_MS: u64 = 12_000;
+/// Size of the ID range from which each client numbers its connections, sessions and messages.
+const IDS_PER_CLIENT: u32 = 1_000_000;
+
+/// Packet ID of the probe sent on replaced connections. Normal traffic never reaches it.
+const PROBE_PACKET_ID: u16 = 60_001;
+
+/// The stage of the run, which determines what clients do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// Clients publish and perform their planned behaviour.
+    Load,
+    /// Clients receive and reconnect, but publish nothing new.
+    Idle,
+    /// Each publisher sends one last message to each of its topics.
+    FinalPublish,
+}
+
+pub struct Client {
+    plan: ClientPlan,
+    world: Arc<World>,
+    machines: Vec<Arc<Machine>>,
+    rng: Rng,
+    connection: Option<Connection>,
+    /// Connections that the client left open when it connected again. The cluster must close them.
+    old_connections: Vec<Connection>,
+    session: ClientSession,
+    last_id: u32,
+    next_connect_ms: u64,
+    next_publish_ms: u64,
+    next_action_ms: u64,
+    final_publish_sent: bool,
+}
+
+struct Connection {
+    socket: PacketSocket,
+    id: u32,
+    machine: u64,
+    opened_at_ms: u64,
+    /// Whether a successful CONNACK has arrived.
+    is_established: bool,
+}
+
+impl Client {
+    pub fn new(plan: ClientPlan, world: Arc<World>, machines: Vec<Arc<Machine>>) -> Self {
+        let mut rng = Rng::derive(world.plan.seed, &[202, u64::from(plan.id)]);
+        Self {
+            last_id: plan.id * IDS_PER_CLIENT,
+            next_connect_ms: rng.below(200),
+            next_publish_ms: 0,
+            next_action_ms: 0,
+            final_publish_sent: false,
+            connection: None,
+            old_connections: Vec::new(),
+            session: ClientSession::default(),
+            plan,
+            world,
+            machines,
+            rng,
+        }
+    }
+
+    /// Whether the client has exactly one established connection and awaits no acknowledgement.
+    pub fn is_settled(&self) -> bool {
+        let is_established = self
+            .connection
+            .as_ref()
+            .is_some_and(|connection| connection.is_established);
+        is_established && self.old_connections.is_empty() && self.session.is_idle()
+    }
+
+    pub fn is_final_publish_done(&self) -> bool {
+        self.final_publish_sent && self.is_settled()
+    }
+
+    /// Describes the client's state, to explain why it has not settled.
+    pub fn describe(&self) -> String {
+        let connection = self.connection.as_ref();
+        let connection =
+            connection.map(|connection| (connection.machine, connection.is_established));
+        format!(
+            "client {}: (machine, established) = {connection:?}, {} old connections, session {:?}",
+            self.plan.id,
+            self.old_connections.len(),
+            self.session
+        )
+    }
+
+    /// Processes received packets and performs the actions that are due.
+    pub fn step(&mut self, now_ms: u64, stage: Stage) {
+        self.poll_old_connections();
+        self.poll_connection(now_ms);
+        match &self.connection {
+            None if now_ms >= self.next_connect_ms => self.connect(now_ms),
+            Some(connection)
+                if !connection.is_established
+                    && now_ms >= connection.opened_at_ms + CONNECT_TIMEOUT_MS =>
+            {
+                self.disconnect(now_ms, CloseReason::Abrupt);
+            }
+            Some(connection) if connection.is_established => match stage {
+                Stage::Load => self.generate_load(now_ms),
+                Stage::Idle => {}
+                Stage::FinalPublish => self.publish_final_messages(),
+            },
+            _ => {}
+        }
+    }
+
+    fn next_id(&mut self) -> u32 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn observe(&self, client_event: ClientEvent) {
+        let client = self.plan.id;
+        self.world.observe(
+            0,
+            Observation::Client {
+                client,
+                client_event,
+            },
+        );
+    }
+
+    /// Connects to the currently preferred machine, or picks another for next time if it is not
+    /// listening.
+    fn connect(&mut self, now_ms: u64) {
+        self.next_connect_ms = now_ms + self.rng.between(50, 400);
+        let preferred = self.plan.machine;
+        let Some(machine) = self
+            .machines
+            .iter()
+            .find(|machine| machine.id == preferred)
+            .cloned()
+        else {
+            return;
+        };
+        let Some(stream) = machine.connect() else {
+            return self.pick_random_machine();
+        };
+        let connection_id = self.next_id();
+        self.observe(ClientEvent::ConnectSent {
+            connection: connection_id,
+            machine: machine.id,
+        });
+        let mut socket = PacketSocket::new(stream);
+        let mqtt_client_id = client_id(self.plan.id);
+        let will = self.plan.has_will.then(|| self.create_will(connection_id));
+        let payload = will.as_ref().map(|will| will.message_id.to_string());
+        let payload = payload.unwrap_or_default();
+        socket.send(&Packet::Connect(Connect {
+            clean_start: !self.plan.is_persistent,
+            session_expiry_s: Some(self.session_expiry_s()),
+            will: will.as_ref().map(|will| LastWill {
+                topic: &will.topic,
+                payload: payload.as_bytes(),
+                qos: will.qos,
+                retain: false,
+                delay_s: 0,
+                properties: PublishProperties::default(),
+            }),
+            ..Connect::new(Version::V5, &mqtt_client_id)
+        }));
+        self.connection = Some(Connection {
+            socket,
+            id: connection_id,
+            machine: machine.id,
+            opened_at_ms: now_ms,
+            is_established: false,
+        });
+    }
+
+    fn create_will(&mut self, connection_id: u32) -> Publication {
+        let will = Publication {
+            message_id: self.next_id(),
+            connection: connection_id,
+            topic: format!("w/{}", self.plan.id),
+            qos: QoS::AtLeastOnce,
+            is_retained: false,
+            is_will: true,
+        };
+        self.observe(ClientEvent::Published(will.clone()));
+        will
+    }
+
+    fn pick_random_machine(&mut self) {
+        let machines = self.machines.iter().map(|machine| machine.id);
+        let machines: Vec<u64> = machines.collect();
+        self.plan.machine = *self.rng.pick(&machines);
+    }
+
+    fn disconnect(&mut self, now_ms: u64, reason: CloseReason) {
+        let Some(mut connection) = self.connection.take() else {
+            return;
+        };
+        if reason == CloseReason::Graceful {
+            let disconnect = Disconnect::new(ReasonCode::Success);
+            connection.socket.send(&Packet::Disconnect(disconnect));
+        }
+        self.observe(ClientEvent::Disconnected {
+            connection: connection.id,
+            reason,
+        });
+        self.next_connect_ms = now_ms + self.rng.between(10, 500);
+        // A node that closed the connection or never answered may be down or unable to serve.
+        if matches!(reason, CloseReason::ByBroker(_))
+            || !connection.is_established
+            || self.rng.percent(30)
+        {
+            self.pick_random_machine();
+        }
+    }
+
+    /// Reports anything that a broker should no longer send on a replaced connection.
+    fn poll_old_connections(&mut self) {
+        for mut connection in std::mem::take(&mut self.old_connections) {
+            let is_open = connection.socket.read();
+            let mut reason = None;
+            while let Some(raw_packet) = connection.socket.next_packet() {
+                let packet = raw_packet.decode();
+                let (connection_id, packet_type) = (connection.id, packet.name());
+                match packet {
+                    Packet::Disconnect(disconnect) => reason = Some(disconnect.reason as u8),
+                    Packet::PubAck(ack)
+                        if ack.packet_id.get() == PROBE_PACKET_ID && !is_error(ack.reason) =>
+                    {
+                        self.observe(ClientEvent::ServedOnOldConnection {
+                            connection: connection_id,
+                            packet_type,
+                        });
+                    }
+                    // Only stored messages of a persistent session count. Others may keep arriving
+                    // until the old node learns of the takeover.
+                    Packet::Publish(publish)
+                        if self.plan.is_persistent && publish.qos != QoS::AtMostOnce =>
+                    {
+                        self.observe(ClientEvent::ServedOnOldConnection {
+                            connection: connection_id,
+                            packet_type,
+                        });
+                    }
+                    _ => {}
+                }
+            }
+            match is_open {
+                true => self.old_connections.push(connection),
+                false => self.observe(ClientEvent::Disconnected {
+                    connection: connection.id,
+                    reason: CloseReason::ByBroker(reason),
+                }),
+            }
+        }
+    }
+
+    fn poll_connection(&mut self, now_ms: u64) {
+        let Some(connection) = &mut self.connection else {
+            return;
+        };
+        let is_open = connection.socket.read();
+        while let Some(connection) = &mut self.connection
+            && let Some(raw_packet) = connection.socket.next_packet()
+        {
+            self.handle_packet(now_ms, &raw_packet.decode());
+        }
+        if !is_open {
+            self.disconnect(now_ms, CloseReason::ByBroker(None));
+        }
+    }
+
+    fn handle_packet(&mut self, now_ms: u64, packet: &Packet<'_>) {
+        let Some(connection) = &mut self.connection else {
+            return;
+        };
+        let socket = &mut connection.socket;
+        match packet {
+            Packet::ConnAck(connack) if connack.reason == ReasonCode::Success => {
+                self.on_connack(connack.session_present);
+            }
+            Packet::ConnAck(refusal) => {
+                self.disconnect(now_ms, CloseReason::ByBroker(Some(refusal.reason as u8)));
+            }
+            Packet::Disconnect(disconnect) => {
+                self.disconnect(now_ms, CloseReason::ByBroker(Some(disconnect.reason as u8)));
+            }
+            Packet::Publish(publish) => self.on_publish(publish),
+            Packet::PubRel(pubrel) => self.session.on_pubrel(socket, pubrel.packet_id),
+            Packet::PubAck(ack) => self.on_publish_ack(ack.packet_id, ack.reason),
+            Packet::PubRec(ack) if is_error(ack.reason) => {
+                self.on_publish_ack(ack.packet_id, ack.reason);
+            }
+            Packet::PubRec(ack) => {
+                if let Some(message_id) = self.session.on_pubrec(socket, ack.packet_id) {
+                    let is_accepted = true;
+                    self.observe(ClientEvent::Acknowledged {
+                        message_id,
+                        is_accepted,
+                    });
+                }
+            }
+            Packet::PubComp(ack) => {
+                self.session.finish_publish(ack.packet_id);
+            }
+            Packet::SubAck(suback) => {
+                let session_id = self.session.id;
+                let requested = self.session.on_suback(suback.packet_id);
+                for (subscription, reason) in requested.into_iter().zip(suback.reasons.iter()) {
+                    match is_error(reason) {
+                        true => self
+                            .session
+                            .subscribe(&mut connection.socket, &[subscription]),
+                        false => {
+                            let client_event = ClientEvent::Subscribed {
+                                session: session_id,
+                                filter: subscription.filter,
+                                qos: subscription.qos,
+                            };
+                            let client = self.plan.id;
+                            self.world.observe(
+                                0,
+                                Observation::Client {
+                                    client,
+                                    client_event,
+                                },
+                            );
+                        }
+                    }
+                }
+            }
+            Packet::UnsubAck(unsuback) => {
+                // Subscribe to the same filter again.
+                let unsubscribed = self.session.on_unsuback(unsuback.packet_id);
+                if let Some(subscription) = unsubscribed {
+                    self.session.subscribe(socket, &[subscription]);
+                }
+            }
+            other => panic!("unexpected packet from the broker: {other:?}"),
+        }
+    }
+
+    fn on_connack(&mut self, is_resumed: bool) {
+        if !is_resumed {
+            self.session = ClientSession::new(self.next_id());
+        }
+        let Some(connection) = &mut self.connection else {
+            return;
+        };
+        connection.is_established = true;
+        let (connection_id, session_id) = (connection.id, self.session.id);
+        let retransmitted = match is_resumed {
+            true => self.session.resume(&mut connection.socket),
+            false => Vec::new(),
+        };
+        if !is_resumed && !self.plan.subscriptions.is_empty() {
+            self.session
+                .subscribe(&mut connection.socket, &self.plan.subscriptions);
+        }
+        let expiry_s = self.session_expiry_s();
+        self.observe(ClientEvent::Connected {
+            connection: connection_id,
+            session: session_id,
+            expiry_s,
+        });
+        for message_id in retransmitted {
+            self.observe(ClientEvent::Retransmitted { message_id });
+        }
+        self.probe_old_connections();
+    }
+
+    /// Publishes a probe on each replaced connection, as a second client with the same client ID
+    /// might. The old node must not accept it.
+    fn probe_old_connections(&mut self) {
+        let message_id = self.next_id();
+        for connection in &mut self.old_connections {
+            let probe = Publication {
+                message_id,
+                connection: connection.id,
+                topic: String::from("late"),
+                qos: QoS::AtLeastOnce,
+                is_retained: false,
+                is_will: false,
+            };
+            session::send_publish(
+                &mut connection.socket,
+                &probe,
+                PacketId::new(PROBE_PACKET_ID),
+                false,
+            );
+        }
+    }
+
+    fn on_publish_ack(&mut self, packet_id: PacketId, reason: ReasonCode) {
+        if let Some(message_id) = self.session.finish_publish(packet_id) {
+            let is_accepted = !is_error(reason);
+            self.observe(ClientEvent::Acknowledged {
+                message_id,
+                is_accepted,
+            });
+        }
+    }
+
+    fn on_publish(&mut self, publish: &Publish<'_>) {
+        let Some(connection) = &mut self.connection else {
+            return;
+        };
+        if !self.session.on_publish(&mut connection.socket, publish) {
+            return;
+        }
+        let text = std::str::from_utf8(publish.payload).unwrap_or_default();
+        let message_id = text.parse();
+        let message_id =
+            message_id.unwrap_or_else(|_| panic!("payload is not a message ID: {publish:?}"));
+        let delivery = Delivery {
+            connection: connection.id,
+            session: self.session.id,
+            message_id,
+            qos: publish.qos,
+            is_retained: publish.retain,
+            is_duplicate: publish.duplicate,
+        };
+        self.observe(ClientEvent::Received(delivery));
+    }
+
+    fn generate_load(&mut self, now_ms: u64) {
+        if let Some(publishing) = self.plan.publishing.clone()
+            && now_ms >= self.next_publish_ms
+        {
+            self.next_publish_ms = now_ms + self.rng.between(1, 2 * publishing.interval_ms);
+            if self.session.in_flight_count() < MAX_IN_FLIGHT {
+                let topic = self.rng.pick(&publishing.topics).clone();
+                let qos = *self
+                    .rng
+                    .pick(&[QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]);
+                self.publish(topic, qos, &publishing);
+            }
+        }
+        let Some(behaviour) = self.plan.behaviour else {
+            return;
+        };
+        if self.next_action_ms == 0 {
+            self.next_action_ms = now_ms + self.rng.between(100, 2 * behaviour.interval_ms());
+        } else if now_ms >= self.next_action_ms {
+            self.next_action_ms = now_ms + self.rng.between(100, 2 * behaviour.interval_ms());
+            self.perform(now_ms, behaviour);
+        }
+    }
+
+    fn publish(&mut self, topic: String, qos: QoS, publishing: &PublishPlan) {
+        let message_id = self.next_id();
+        let Some(connection_id) = self.connection.as_ref().map(|connection| connection.id) else {
+            return;
+        };
+        let publication = Publication {
+            message_id,
+            connection: connection_id,
+            topic,
+            qos,
+            is_retained: publishing.is_retained,
+            is_will: false,
+        };
+        self.observe(ClientEvent::Published(publication.clone()));
+        if let Some(connection) = &mut self.connection {
+            self.session.publish(&mut connection.socket, publication);
+        }
+    }
+
+    fn publish_final_messages(&mut self) {
+        if std::mem::replace(&mut self.final_publish_sent, true) {
+            return;
+        }
+        if let Some(publishing) = self.plan.publishing.clone() {
+            for topic in publishing.topics.clone() {
+                self.publish(topic, QoS::AtLeastOnce, &publishing);
+            }
+        }
+    }
+}
+
+pub fn client_id(id: u32) -> String {
+    format!("client-{id}")
+}
+
+const fn is_error(reason: ReasonCode) -> bool {
+    reason as u8 >= 0x80
+}

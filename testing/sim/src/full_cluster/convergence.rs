@@ -1,0 +1,228 @@
+//! Inspects the nodes of the full-cluster simulation from outside: decides whether they have
+//! converged to one healthy cluster, and collects their state for the invariant checks.
+//!
+//! Cores are the Raft nodes. Replicants copy part of their state, the *view*, and serve MQTT
+//! clients. A revision is a Raft log index.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_core::CoreNode;
+use quorate_core::{Core, Role};
+use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::view::ClusterView;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_replicant::Readiness;
+use quorate_wiring::ClusterHandle;
+
+use crate::full_cluster::client::client_id;
+use crate::full_cluster::event::{MemberStatus, Observation, ViewDigest};
+use crate::full_cluster::invariants::{Route, RouteTarget, RunSummary};
+use crate::full_cluster::machine::Machine;
+
+/// Describes everything that has not converged yet. Empty once the cluster is healthy.
+pub fn pending_problems(machines: &[Arc<Machine>]) -> Vec<String> {
+    let mut problems = Vec::new();
+    let mut leaders = 0;
+    let mut revisions = BTreeSet::new();
+    for machine in machines {
+        let result = match machine.node() {
+            None => Err(String::from("is not running")),
+            Some(ClusterHandle::Core(node)) => {
+                check_core(&node, machines).map(|(is_leader, revision)| {
+                    leaders += u64::from(is_leader);
+                    revisions.insert(revision);
+                })
+            }
+            Some(ClusterHandle::Replicant(node)) => match *node.watch_readiness().borrow() {
+                Readiness::Ready => {
+                    revisions.insert(node.report().applied);
+                    Ok(())
+                }
+                other => Err(format!("is {other:?}: {:?}", node.last_join_error())),
+            },
+        };
+        let result = result.and_then(|()| check_broker(machine));
+        let with_machine = |problem| format!("machine {} {problem}", machine.id);
+        problems.extend(result.err().map(with_machine));
+    }
+    if problems.is_empty() && (leaders != 1 || revisions.len() != 1) {
+        problems.push(format!(
+            "expected one leader and one revision, found {leaders} leaders and {revisions:?}"
+        ));
+    }
+    problems
+}
+
+/// Samples the node's current state. Returns `None` if the node has not started far enough.
+pub fn sample_node(handle: &ClusterHandle) -> Option<Observation> {
+    match handle {
+        ClusterHandle::Core(node) => {
+            let owners = node.core()?.read_stale(|state| {
+                let view = state.view();
+                let incarnations = view.routes().filter_map(|(node, _, incarnation)| {
+                    let member = MemberStatus::from_member(view.member(node)?);
+                    Some((member.machine, incarnation.get()))
+                });
+                incarnations.collect()
+            });
+            Some(Observation::RouteOwners {
+                incarnations: owners.value,
+            })
+        }
+        ClusterHandle::Replicant(node) => {
+            let revision = node.report().applied;
+            let divergences = node.divergences();
+            let mut observation = None;
+            node.view(|view| {
+                observation = Some(Observation::ReplicantView {
+                    revision,
+                    digest: ViewDigest(view.digest().get()),
+                    divergences,
+                });
+            });
+            observation
+        }
+    }
+}
+
+/// Collects the final cluster state from the first running core.
+pub fn final_state(machines: &[Arc<Machine>], client_count: u32) -> RunSummary {
+    let Some((core, _)) = first_core(machines) else {
+        return RunSummary::default();
+    };
+    let summary = core.read_stale(|state| RunSummary {
+        cluster_time: state.time(),
+        routes: routes(state.view()),
+        owned_clients: {
+            let ids = (1..=client_count).map(client_id);
+            let is_owned =
+                |id: &String| ClientId::new(id.clone()).is_ok_and(|id| state.owner(&id).is_some());
+            ids.filter(is_owned).collect()
+        },
+        retained: retained_ids(state.view()),
+        ..RunSummary::default()
+    });
+    RunSummary {
+        untrimmed_shards: untrimmed_shards(machines),
+        ..summary.value
+    }
+}
+
+fn first_core(machines: &[Arc<Machine>]) -> Option<(Core, CoreNode)> {
+    let handles = machines.iter().filter_map(|machine| machine.node());
+    let mut cores = handles.filter_map(|handle| match handle {
+        ClusterHandle::Core(node) => Some((node.core()?, node)),
+        ClusterHandle::Replicant(_) => None,
+    });
+    cores.next()
+}
+
+/// Describes each message log shard that still stores messages that no session needs.
+pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
+    let Some((core, node)) = first_core(machines) else {
+        return Vec::new();
+    };
+    let sessions = core.read_stale(|state| state.sessions_snapshot()).value;
+    let shards = node.message_log_usage().into_iter().zip(0..);
+    let untrimmed = shards.filter_map(|((stored, _), shard)| {
+        let slowest_cursor = sessions.slowest(shard);
+        let first_needed = slowest_cursor.map_or(stored.end, |(next, _)| next.min(stored.end));
+        (stored.start < first_needed).then(|| {
+            format!("shard {shard} stores {stored:?}, but only {first_needed}.. is needed")
+        })
+    });
+    untrimmed.collect()
+}
+
+fn routes(view: &ClusterView) -> BTreeSet<Route> {
+    let routes = view.routes().map(|(node, filter, incarnation)| {
+        let filter = filter.as_str().to_owned();
+        if node == NodeId::LOG {
+            return Route {
+                target: RouteTarget::Log,
+                machine: 0,
+                filter,
+                is_alive: true,
+            };
+        }
+        // Subscriptions that a node serves from the message log are routed to its pseudo ID
+        // `reader()`.
+        let log_reader = view.members().find(|member| member.id.reader() == node);
+        let target = match log_reader {
+            Some(_) => RouteTarget::LogReaders,
+            None => RouteTarget::Clients,
+        };
+        let member = log_reader
+            .or_else(|| view.member(node))
+            .map(MemberStatus::from_member);
+        Route {
+            target,
+            machine: member.map_or(0, |member| member.machine),
+            filter,
+            is_alive: member.is_some_and(|member| {
+                member.is_up && (log_reader.is_some() || member.incarnation == incarnation.get())
+            }),
+        }
+    });
+    routes.collect()
+}
+
+/// The message ID (parsed from the payload) retained for each topic.
+fn retained_ids(view: &ClusterView) -> BTreeMap<String, u32> {
+    let all_topics = TopicFilter::new("#").unwrap_or_else(|error| panic!("{error}"));
+    let mut retained = BTreeMap::new();
+    view.for_each_retained(&all_topics, None, usize::MAX, |topic, entry| {
+        let message_id = std::str::from_utf8(&entry.message.payload).ok();
+        let message_id = message_id.and_then(|message_id| message_id.parse().ok());
+        retained.insert(topic.as_str().to_owned(), message_id.unwrap_or_default());
+        true
+    });
+    retained
+}
+
+fn check_broker(machine: &Machine) -> Result<(), String> {
+    if !machine.roles.is_replicant() {
+        return Ok(());
+    }
+    match machine.is_serving() {
+        true => Ok(()),
+        false => Err(String::from("is not serving clients")),
+    }
+}
+
+/// Checks that the core sees a healthy cluster. Returns whether it is the leader, and its applied
+/// revision.
+fn check_core(node: &CoreNode, machines: &[Arc<Machine>]) -> Result<(bool, u64), String> {
+    let Some(core) = node.core() else {
+        return Err(format!("is {:?}", node.phase()));
+    };
+    let metrics = core.metrics();
+    let core_count = machines
+        .iter()
+        .filter(|machine| machine.roles.is_core())
+        .count();
+    if metrics.voters.len() != core_count || metrics.is_joint || !node.is_up() {
+        return Err(format!(
+            "is down or has an incomplete voter set: {:?}",
+            metrics.voters
+        ));
+    }
+    let up_count = core.read_stale(|state| {
+        state
+            .view()
+            .members()
+            .filter(|member| member.is_up())
+            .count()
+    });
+    if up_count.value != machines.len() {
+        return Err(format!("sees only {} members up", up_count.value));
+    }
+    let has_wills = core.read_stale(|state| state.has_due_wills(Timestamp::new(u64::MAX)));
+    if has_wills.value {
+        return Err(String::from("has unpublished wills"));
+    }
+    let applied = metrics.applied.map_or(0, |applied| applied.get());
+    Ok((metrics.role == Role::Leader, applied))
+}

@@ -1,0 +1,22 @@
+//! Full-cluster simulation invariant: an acknowledged QoS 1 or 2 message reaches every subscriber
+//! that subscribed before it was published and is still subscribed at the end. Only a failure of
+//! the subscriber's own node can excuse a loss.
+
+use super::{Invariant, RunSummary, expected_delivery};
+use crate::full_cluster::history::{History, Message};
+
+#[derive(Debug)]
+pub(super) struct AckedDelivery;
+
+impl Invariant for AckedDelivery {
+    fn name(&self) -> &'static str {
+        "acked delivery"
+    }
+
+    fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        if summary.settle_time.is_none() {
+            return Ok(());
+        }
+        expected_delivery::check(history, |message, _| Message::was_accepted(message))
+    }
+}

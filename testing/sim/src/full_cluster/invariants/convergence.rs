@@ -1,0 +1,30 @@
+//! Full-cluster simulation invariant: within a bounded time after the last fault, all nodes serve
+//! again and every client is connected and subscribed.
+
+use std::time::Duration;
+
+use super::{Invariant, RunSummary};
+use crate::full_cluster::history::History;
+
+/// Maximum time to recover. A failed node's lease takes 6 s to expire, a new leader grants every
+/// node a full lease, and a client is blocked for as long as its broker waits for another node.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct Convergence;
+
+impl Invariant for Convergence {
+    fn name(&self) -> &'static str {
+        "convergence"
+    }
+
+    fn check_final(&mut self, _: &History, summary: &RunSummary) -> Result<(), String> {
+        match summary.settle_time {
+            Some(_) => Ok(()),
+            None => Err(format!(
+                "cluster did not settle within {SETTLE_TIMEOUT:?}: {}",
+                summary.pending_problems.join("; ")
+            )),
+        }
+    }
+}

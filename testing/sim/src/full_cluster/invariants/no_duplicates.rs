@@ -1,0 +1,68 @@
+//! Full-cluster simulation invariant: a session receives a QoS 2 message at most once. Other
+//! messages are duplicated only by a retransmission, which the broker must mark with DUP, or, at
+//! QoS 0, by a reconnect.
+//!
+//! For persistent sessions this holds under any fault. Other sessions may get a duplicate if the
+//! publisher left a failed node and retransmitted the message to another one.
+
+use std::collections::BTreeSet;
+
+use quorate_model::retained::QoS;
+
+use super::Invariant;
+use crate::full_cluster::event::{ClientEvent, Event, Observation};
+use crate::full_cluster::history::{History, Message};
+
+#[derive(Debug, Default)]
+pub(super) struct NoDuplicates {
+    /// The `(session, message)` ID pairs delivered so far.
+    received: BTreeSet<(u32, u32)>,
+}
+
+impl Invariant for NoDuplicates {
+    fn name(&self) -> &'static str {
+        "no duplicates"
+    }
+
+    fn observe(&mut self, event: &Event, history: &History) -> Result<(), String> {
+        let Observation::Client {
+            client,
+            client_event: ClientEvent::Received(delivery),
+        } = &event.observation
+        else {
+            return Ok(());
+        };
+        // Retained messages are sent again for every new subscription.
+        if delivery.is_retained
+            || self
+                .received
+                .insert((delivery.session, delivery.message_id))
+        {
+            return Ok(());
+        }
+        let published = history.messages.get(&delivery.message_id);
+        // Persistent sessions read from the replicated message log, which stores a message only
+        // once.
+        let is_from_log = history.is_from_log(delivery);
+        let was_published_twice = |message: &Message| {
+            let is_republished = !is_from_log && history.may_be_republished(message);
+            message.is_retransmitted && message.qos != QoS::ExactlyOnce || is_republished
+        };
+        let is_marked_redelivery = delivery.is_duplicate && delivery.qos == QoS::AtLeastOnce;
+        // A QoS 0 message may be forwarded to both the old and the new node of a reconnecting
+        // client.
+        let may_arrive_via_two_nodes = delivery.qos == QoS::AtMostOnce
+            && published.is_some_and(|message| {
+                history.has_reconnected_since(delivery.session, message.published_at)
+            });
+        if is_marked_redelivery
+            || may_arrive_via_two_nodes
+            || published.is_some_and(was_published_twice)
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "client {client} received {delivery:?} twice: {published:?}"
+        ))
+    }
+}

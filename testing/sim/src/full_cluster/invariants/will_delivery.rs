@@ -1,0 +1,108 @@
+//! Full-cluster simulation invariant: a will is published exactly once if its client's connection
+//! breaks or its node crashes, and not at all if the client sends a DISCONNECT.
+
+use super::{Invariant, RunSummary};
+use crate::full_cluster::event::CloseReason;
+use crate::full_cluster::history::{History, Message, Micros};
+
+/// Time for a DISCONNECT to be recorded in the cluster state.
+const DISCONNECT_COMMIT_DELAY: Micros = 100_000;
+
+#[derive(Debug)]
+pub(super) struct WillDelivery;
+
+impl Invariant for WillDelivery {
+    fn name(&self) -> &'static str {
+        "will delivery"
+    }
+
+    fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        if summary.settle_time.is_none() {
+            return Ok(());
+        }
+        let wills = history
+            .messages
+            .iter()
+            .filter(|(_, message)| message.is_will);
+        for (message_id, will) in wills {
+            let connection = &history.connections[&will.connection];
+            let Some(connected_at) = connection.connected_at else {
+                continue;
+            };
+            // Whether the will must be published; `None` if either outcome is allowed.
+            let is_due = match connection.closed {
+                None => Some(false),
+                // The client's next node may have taken over the will and then crashed.
+                Some(_) if history.reconnected_to_failing_node(will) => None,
+                // During a fault, the DISCONNECT may reach the cluster only after the client has
+                // connected to another node, or never. The will then counts as due.
+                Some((closed_at, CloseReason::Graceful)) => {
+                    let is_fault_free = summary.is_fault_free_at(closed_at)
+                        && summary.is_fault_free_at(closed_at + DISCONNECT_COMMIT_DELAY);
+                    is_fault_free.then_some(false)
+                }
+                Some((closed_at, CloseReason::Abrupt))
+                    if history.is_up_since(will.machine, connected_at) =>
+                {
+                    check_delivered_once(history, *message_id, will, closed_at)?;
+                    Some(true)
+                }
+                // Only required if no other node fails: the will can be lost with the node that
+                // publishes it on behalf of the crashed one.
+                Some((closed_at, CloseReason::ByBroker(None)))
+                    if history.is_only_failure(will.machine, closed_at) =>
+                {
+                    check_delivered_once(history, *message_id, will, closed_at)?;
+                    Some(true)
+                }
+                Some(_) => None,
+            };
+            let deliveries = count_deliveries(history, *message_id);
+            if is_due == Some(false) && deliveries > 0 {
+                return Err(format!(
+                    "will {message_id} was delivered but was not due: {will:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn count_deliveries(history: &History, message_id: u32) -> usize {
+    let deliveries = history
+        .sessions
+        .values()
+        .flat_map(|session| &session.deliveries);
+    let deliveries = deliveries.filter(|(_, delivery)| delivery.message_id == message_id);
+    deliveries.count()
+}
+
+/// Checks that every client that subscribed to the will's topic before `closed_at`, and was never
+/// disconnected, received the will exactly once.
+fn check_delivered_once(
+    history: &History,
+    message_id: u32,
+    will: &Message,
+    closed_at: Micros,
+) -> Result<(), String> {
+    for session in history.connected_sessions() {
+        let is_subscribed = session.subscriptions.iter().any(|subscription| {
+            subscription.unsubscribed_at.is_none()
+                && subscription.subscribed_at <= closed_at
+                && subscription.filter.matches(&will.topic)
+                && history.is_up_since(session.machine, subscription.subscribed_at)
+        });
+        let stayed_connected = session.connections.len() == 1;
+        let deliveries = session
+            .deliveries
+            .iter()
+            .filter(|(_, delivery)| delivery.message_id == message_id);
+        if is_subscribed && stayed_connected && deliveries.count() != 1 {
+            return Err(format!(
+                "client {} did not receive will {message_id} exactly once: {will:?}",
+                session.client
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,76 @@
+//! State machine hook of a core (Raft node) in the full-cluster simulation. Passes each state
+//! change to the production broker observer, then reports it to the oracle for invariant checking.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use quorate_broker::Peers;
+use quorate_core::ApplyObserver;
+use quorate_model::state::ClusterState;
+use quorate_model::state::change::Change;
+use quorate_model::state::reply::Applied;
+use quorate_wiring::BrokerObserver;
+
+use crate::full_cluster::event::{AppliedState, Cursor, MemberStatus, Observation, ViewDigest};
+use crate::full_cluster::process::Process;
+
+/// Number of entries between full validations of the state, which are expensive.
+const VALIDATE_INTERVAL: u64 = 64;
+
+pub struct Observer {
+    process: Arc<Process>,
+    broker_observer: BrokerObserver,
+}
+
+impl Observer {
+    pub fn new(process: Arc<Process>, peers: Peers) -> Self {
+        Self {
+            process,
+            broker_observer: BrokerObserver::new(peers),
+        }
+    }
+
+    fn report(&self, state: &ClusterState, members: Vec<MemberStatus>) {
+        let sessions = state.sessions_snapshot();
+        let cursors = sessions.cursors().map(|(session, position)| Cursor {
+            session: session.get(),
+            shard: position.shard,
+            next: position.next.get(),
+        });
+        self.process.observe(Observation::Applied(AppliedState {
+            revision: state.revision().get(),
+            digest: ViewDigest(state.view().digest().get()),
+            members,
+            cursors: cursors.collect(),
+        }));
+    }
+}
+
+impl ApplyObserver for Observer {
+    fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
+        self.broker_observer.applied(state, applied);
+        if self.process.world.plan.benchmark_rate.is_some() {
+            return;
+        }
+        if state.revision().get().is_multiple_of(VALIDATE_INTERVAL) {
+            state.validate();
+        }
+        let changes = applied.iter().flat_map(|applied| &applied.changes);
+        let members = changes.filter_map(|change| match change {
+            Change::MemberSet(member) => Some(MemberStatus::from_member(member)),
+            _ => None,
+        });
+        self.report(state, members.collect());
+    }
+
+    fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
+        self.broker_observer.wait_until_processed()
+    }
+
+    fn restored(&self, state: &ClusterState) {
+        self.broker_observer.restored(state);
+        state.validate();
+        let members = state.view().members();
+        self.report(state, members.map(MemberStatus::from_member).collect());
+    }
+}

@@ -1,0 +1,130 @@
+//! Configuration of the cores (Raft nodes), replicants (non-Raft nodes) and brokers in the
+//! full-cluster simulation.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use quorate_broker::{
+    AuthenticationConfig, BrokerConfig, ListenerConfig, ListenerTransport, Peers, SharedStrategy,
+};
+use quorate_core::{BootstrapMode, NodeSettings};
+use quorate_core::{CompactionConfig, CoreConfig};
+use quorate_model::cluster::ClusterName;
+use quorate_model::retained::RetainedQuota;
+use quorate_model::timing::Timing;
+use quorate_mqtt::limits::Limits;
+use quorate_replicant::ReplicantSettings;
+use quorate_transport::{CookieKey, TransportConfig};
+use quorate_wiring::BrokerObserver;
+use tokio::sync::watch;
+
+use crate::full_cluster::machine::{PORT, address};
+use crate::full_cluster::process::Process;
+use crate::membership::environment::environment;
+use crate::runtime::NodeContext;
+use quorate_checkers::rng::Rng;
+
+const CLUSTER_NAME: &str = "mesh";
+
+/// Key derived from the cluster's shared secret. Cached because key derivation is deliberately
+/// slow.
+static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
+
+pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
+    let machine = &process.machine;
+    let snapshots = process.world.plan.snapshots;
+    NodeSettings {
+        name: machine.name(),
+        roles: machine.roles,
+        cluster_name: cluster_name(),
+        advertise: vec![format!("{}:{PORT}", address(machine.id))],
+        version: String::from("sim"),
+        cookie: Some(COOKIE.clone()),
+        pki: None,
+        bootstrap_mode: match machine.id {
+            1 => BootstrapMode::SingleNode,
+            _ => BootstrapMode::Manual,
+        },
+        shards: 2,
+        timing: Timing::DEFAULT,
+        transport: transport(),
+        environment: environment(),
+        forward_handler: Arc::new(peers.clone()),
+        client_count: Arc::new(|| None),
+        mutant: process.world.mutant,
+        adjust_config: Box::new(move |config| CoreConfig {
+            compaction: CompactionConfig {
+                min_log_bytes: snapshots.min_log_bytes,
+                tail_entries: snapshots.tail_entries,
+                ..config.compaction
+            },
+            hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+            ..config
+        }),
+    }
+}
+
+pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
+    let machine = &process.machine;
+    let cores = 1..=process.world.plan.cores;
+    let core_addresses = cores.map(|core_id| format!("{}:{PORT}", address(core_id)));
+    ReplicantSettings {
+        name: machine.name(),
+        cluster_name: cluster_name(),
+        discovered_cores: watch::channel(Some(core_addresses.collect())).1,
+        advertise: vec![format!("{}:{PORT}", address(machine.id))],
+        version: String::from("sim"),
+        cookie: Some(COOKIE.clone()),
+        token: None,
+        pki: None,
+        timing: Timing::DEFAULT,
+        transport: transport(),
+        environment: environment(),
+        hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+        observer: Arc::new(BrokerObserver::new(peers.clone())),
+        forward_handler: Arc::new(peers.clone()),
+        client_count: Arc::new(|| None),
+    }
+}
+
+pub fn broker(process: &Process) -> BrokerConfig {
+    BrokerConfig {
+        listeners: vec![ListenerConfig {
+            name: String::from("simulated"),
+            bind: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+            max_connections: 1_000,
+            max_connect_rate: None,
+            first_packet_timeout: Duration::from_secs(5),
+            max_bytes_rate: None,
+            max_messages_rate: None,
+            transport: ListenerTransport::TCP,
+        }],
+        authentication: AuthenticationConfig::default(),
+        limits: Limits::default(),
+        max_partial_packet_bytes: 1 << 20,
+        max_sessions: 1_000,
+        retained_quota: RetainedQuota {
+            messages: 1_000,
+            bytes: 1 << 20,
+        },
+        shared_strategy: SharedStrategy::RoundRobin,
+        keep_qos_0: false,
+        threads: process.world.plan.reactors,
+        server_reference: None,
+        hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+        drain_timeout: Duration::from_secs(1),
+        mutant: process.world.mutant,
+    }
+}
+
+fn cluster_name() -> ClusterName {
+    ClusterName::new(CLUSTER_NAME).unwrap_or_else(|error| panic!("{error}"))
+}
+
+fn transport() -> TransportConfig {
+    TransportConfig {
+        enable_mtu_discovery: false,
+        ..TransportConfig::default()
+    }
+}

@@ -1,0 +1,61 @@
+//! Apply hook of a node in the core membership simulation. Reports the replicated state to the
+//! oracle, for invariant checking, after every applied entry and installed snapshot.
+
+use std::sync::Arc;
+
+use quorate_core::ApplyObserver;
+use quorate_model::state::ClusterState;
+use quorate_model::state::reply::Applied;
+
+use crate::membership::event::{AppliedState, MemberRecord, Observation};
+use crate::membership::process::Process;
+
+/// Number of entries between full validations of the state, which are expensive.
+const VALIDATE_INTERVAL: u64 = 64;
+
+pub struct Observer {
+    process: Arc<Process>,
+}
+
+impl Observer {
+    pub fn new(process: Arc<Process>) -> Self {
+        Self { process }
+    }
+
+    fn report(&self, state: &ClusterState, is_from_snapshot: bool) {
+        let Some(cluster) = state.view().cluster() else {
+            return;
+        };
+        let revision = state.revision();
+        let new_events = state
+            .events()
+            .filter(|(event_revision, _)| *event_revision == revision);
+        self.process.observe(Observation::Applied(AppliedState {
+            cluster: cluster.id,
+            revision: revision.get(),
+            digest: state.digest().get(),
+            is_from_snapshot,
+            members: state
+                .view()
+                .members()
+                .map(MemberRecord::from_member)
+                .collect(),
+            tombstones: state.tombstones().collect(),
+            membership_events: new_events.map(|(_, event)| event.kind.clone()).collect(),
+        }));
+    }
+}
+
+impl ApplyObserver for Observer {
+    fn applied(&self, state: &ClusterState, _: Option<&Applied>) {
+        if state.revision().get().is_multiple_of(VALIDATE_INTERVAL) {
+            state.validate();
+        }
+        self.report(state, false);
+    }
+
+    fn restored(&self, state: &ClusterState) {
+        state.validate();
+        self.report(state, true);
+    }
+}

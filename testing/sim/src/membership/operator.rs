@@ -1,0 +1,246 @@
+//! Simulated operator of one machine in the core membership simulation. It issues join, leave and
+//! init commands until the node's membership matches the planned goal, retrying as a person would.
+//!
+//! The *target cluster*, which machines join and leave, is the one that machine 1 forms first. If
+//! the plan uses discovery, the nodes form it themselves and the operator only observes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::{CoreNode, JoinError, JoinOptions, MemberStage, OperationError, Phase};
+use quorate_model::cluster::rules::JoinRefusal;
+use quorate_model::state::reply::Rejection;
+use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
+
+use crate::membership::event::Observation;
+use crate::membership::plan::Goal;
+use crate::membership::process::Process;
+use crate::runtime::{NodeContext, lock};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_TOKEN_POLLS: usize = 100;
+const MAX_OPERATION_POLLS: usize = 200;
+
+pub struct Operator {
+    process: Arc<Process>,
+    node: CoreNode,
+    last_status: Option<Observation>,
+}
+
+impl Operator {
+    pub fn new(process: Arc<Process>, node: CoreNode) -> Self {
+        Self {
+            process,
+            node,
+            last_status: None,
+        }
+    }
+
+    pub async fn run(mut self) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let is_member = self.report_status();
+            if self.process.world.plan.discovery.is_some() {
+                continue;
+            }
+            let goal = lock(&self.process.world.admin).goal(self.process.machine.id);
+            match (self.node.phase(), goal) {
+                (Phase::Joining, _) => {
+                    self.supervise_join().await;
+                }
+                (Phase::Leaving, _) => {}
+                (_, Goal::Member) if !is_member => self.join().await,
+                (Phase::Member, Goal::NonMember { .. }) if is_member => self.leave().await,
+                (
+                    Phase::Removed,
+                    Goal::NonMember {
+                        forms_own_cluster: true,
+                    },
+                ) => self.form_cluster().await,
+                _ => {}
+            }
+        }
+    }
+
+    /// Publishes the node's status to the shared admin state and the oracle. Returns whether the
+    /// node is a member of the target cluster.
+    fn report_status(&mut self) -> bool {
+        let identity = self.node.identity();
+        let machine_id = self.process.machine.id;
+        let membership = identity.membership();
+        let mut admin = lock(&self.process.world.admin);
+        if self.process.world.plan.discovery.is_some()
+            && let Some(cluster) = membership.map(|membership| membership.cluster)
+            && *admin.target_cluster.get_or_insert(cluster) != cluster
+        {
+            let detail = format!(
+                "machine {machine_id} is in cluster {cluster}, others are in {:?}",
+                admin.target_cluster
+            );
+            self.process
+                .world
+                .fail("bootstrap forms one cluster", detail);
+        }
+        let full_membership =
+            membership.filter(|membership| membership.stage == MemberStage::Member);
+        if machine_id == 1 && admin.target_cluster.is_none() {
+            admin.target_cluster = full_membership.map(|membership| membership.cluster);
+        }
+        let is_member = full_membership
+            .is_some_and(|membership| admin.target_cluster == Some(membership.cluster));
+        if is_member {
+            let address = self.process.machine.address();
+            let port = super::machine::PORT;
+            admin
+                .members
+                .insert(machine_id, format!("{address}:{port}"));
+        } else {
+            admin.members.remove(&machine_id);
+        }
+        drop(admin);
+        let status = Observation::NodeStatus {
+            phase: format!("{:?}", self.node.phase()),
+            cluster: membership.map(|membership| membership.cluster),
+            node: membership.map(|membership| membership.node),
+        };
+        if self.last_status.as_ref() != Some(&status) {
+            self.process.observe(status.clone());
+            self.last_status = Some(status);
+        }
+        is_member
+    }
+
+    /// Waits for a join in progress. Halfway to the timeout it suggests another core; at the
+    /// timeout it aborts the join and queues the node's removal, because the cluster may already
+    /// have admitted it.
+    ///
+    /// The abort also covers an admitted node that reaches no core, because all the cores it knows
+    /// left while it was down.
+    async fn supervise_join(&self) {
+        for poll in 0..MAX_OPERATION_POLLS {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if self.node.phase() != Phase::Joining {
+                return;
+            }
+            let is_awaiting_admission = self.node.identity().pending_join.is_some();
+            if is_awaiting_admission && poll == MAX_OPERATION_POLLS / 2 {
+                self.suggest_another_core().await;
+            }
+        }
+        self.log(String::from("aborts its join"));
+        if self.node.leave().await.is_ok() {
+            self.wait_for_operation().await;
+            let machine = &self.process.machine;
+            lock(&self.process.world.admin).record_aborted_join(machine.id, machine.name());
+        }
+    }
+
+    async fn suggest_another_core(&self) {
+        let members: Vec<String> = {
+            let admin = lock(&self.process.world.admin);
+            admin.members.values().cloned().collect()
+        };
+        if members.is_empty() {
+            return;
+        }
+        let core = NodeContext::current().with_rng(|rng| rng.pick(&members).clone());
+        self.log(format!("also tries to join through {core}"));
+        let options = JoinOptions {
+            core,
+            token: None,
+            may_wipe: true,
+        };
+        if let Err(error) = self.node.join(options).await {
+            self.log(format!("cannot add a core to the join: {error}"));
+        }
+    }
+
+    async fn join(&self) {
+        let Some((request_id, core)) = self.prepare_join() else {
+            return tokio::time::sleep(RETRY_DELAY).await;
+        };
+        for _ in 0..MAX_TOKEN_POLLS {
+            let token = lock(&self.process.world.admin).token(request_id);
+            let Some(token) = token else {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            let options = JoinOptions {
+                core: core.clone(),
+                token: Some(token),
+                may_wipe: true,
+            };
+            self.log(format!("joins through {core} with token {request_id}"));
+            if let Err(error) = self.node.join(options).await {
+                self.log(format!("cannot join: {error}"));
+            }
+            return self.wait_for_operation().await;
+        }
+        self.log(format!("timed out waiting for token {request_id}"));
+    }
+
+    /// Requests a token from a random member and independently picks a member to join through.
+    /// Returns the token request ID and that member's address.
+    fn prepare_join(&self) -> Option<(u64, String)> {
+        let mut admin = lock(&self.process.world.admin);
+        let members: Vec<u64> = admin.members.keys().copied().collect();
+        if members.is_empty() {
+            return None;
+        }
+        let (issuer, contact) =
+            NodeContext::current().with_rng(|rng| (*rng.pick(&members), *rng.pick(&members)));
+        let request_id = admin.request_token(self.process.machine.id, issuer);
+        Some((request_id, admin.members[&contact].clone()))
+    }
+
+    async fn leave(&self) {
+        self.log(String::from("starts leaving"));
+        if let Err(error) = self.node.leave().await {
+            self.log(format!("cannot leave: {error}"));
+        }
+        self.wait_for_operation().await;
+    }
+
+    async fn form_cluster(&self) {
+        self.log(String::from("forms a new cluster"));
+        if let Err(error) = self.node.init().await {
+            self.log(format!("cannot form a cluster: {error}"));
+        }
+    }
+
+    /// Waits for the current join or leave to finish, logs its outcome and pauses before any retry.
+    async fn wait_for_operation(&self) {
+        for _ in 0..MAX_OPERATION_POLLS {
+            if !matches!(self.node.phase(), Phase::Joining | Phase::Leaving) {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let outcome = self.node.watch_operation().borrow().clone();
+        if let Some(outcome) = outcome.and_then(|operation| operation.outcome) {
+            if outcome.as_ref().is_err_and(is_name_taken) {
+                let machine = &self.process.machine;
+                lock(&self.process.world.admin).release_name(machine.id, machine.name());
+            }
+            let outcome = outcome.unwrap_or_else(|error| format!("operation failed: {error}"));
+            self.log(outcome);
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+
+    fn log(&self, text: String) {
+        self.process.observe(Observation::Log { text });
+    }
+}
+
+fn is_name_taken(error: &OperationError) -> bool {
+    let OperationError::Join(JoinError::Admission(AdmissionError::Refused { refusal, .. })) = error
+    else {
+        return false;
+    };
+    matches!(
+        refusal,
+        AdmissionRefusal::Rejected(Rejection::Join(JoinRefusal::NameTaken { .. }))
+    )
+}

@@ -1,0 +1,71 @@
+//! Node configuration for the core membership simulation.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use quorate_core::{BootstrapMode, NodeSettings};
+use quorate_core::{CompactionConfig, CoreConfig};
+use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::member::Roles;
+use quorate_model::timing::Timing;
+use quorate_transport::{CookieKey, NoForwarding, TransportConfig};
+
+use crate::membership::discovery::FakeDiscovery;
+use crate::membership::environment::environment;
+use crate::membership::machine::PORT;
+use crate::membership::process::Process;
+use crate::runtime::NodeContext;
+use quorate_checkers::rng::Rng;
+
+/// Cluster name in runs that bootstrap through discovery.
+const BOOTSTRAP_CLUSTER_NAME: &str = "together";
+
+/// Key derived from the cluster's shared secret. Cached because key derivation is deliberately
+/// slow.
+static COOKIE: LazyLock<CookieKey> =
+    LazyLock::new(|| CookieKey::derive("simulated", BOOTSTRAP_CLUSTER_NAME));
+
+pub fn node_settings(process: &Process) -> NodeSettings {
+    let machine = &process.machine;
+    let discovery = process.world.plan.discovery.as_ref();
+    let name = match discovery {
+        Some(_) => BOOTSTRAP_CLUSTER_NAME.to_owned(),
+        None => format!("sim{}", machine.id),
+    };
+    let snapshots = process.world.plan.snapshots;
+    NodeSettings {
+        name: machine.name(),
+        roles: Roles::Core,
+        cluster_name: ClusterName::new(name).unwrap_or_else(|error| panic!("{error}")),
+        advertise: vec![format!("{}:{PORT}", machine.address())],
+        version: String::from("sim"),
+        cookie: discovery.map(|_| COOKIE.clone()),
+        pki: None,
+        bootstrap_mode: match discovery {
+            Some(_) => BootstrapMode::Discovery(Arc::new(FakeDiscovery::new(process))),
+            None => BootstrapMode::SingleNode,
+        },
+        shards: 1,
+        timing: Timing::DEFAULT,
+        transport: TransportConfig {
+            enable_mtu_discovery: false,
+            ..TransportConfig::default()
+        },
+        environment: environment(),
+        forward_handler: Arc::new(NoForwarding),
+        client_count: Arc::new(|| None),
+        mutant: process.world.plan.mutant,
+        adjust_config: Box::new(move |config| CoreConfig {
+            propose_timeout: Duration::from_secs(3),
+            compaction: CompactionConfig {
+                min_log_bytes: snapshots.min_log_bytes,
+                tail_entries: snapshots.tail_entries,
+                ..config.compaction
+            },
+            // This simulation has no sessions; its workload trims the message log itself.
+            max_log_bytes: None,
+            hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+            ..config
+        }),
+    }
+}
