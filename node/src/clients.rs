@@ -229,7 +229,7 @@ impl ClientService for ClientAdmin {
     fn kick_client(&self, id: String) -> Reply<'_, ()> {
         async move {
             let client = parse_client_id(&id)?;
-            tracing::info!(client = %client, "operator is kicking client");
+            tracing::info!(client = %client, "operator requested deletion of a client's session");
             self.propose(Command::Kick { client }).await
         }
         .boxed()

@@ -349,6 +349,7 @@ impl AdminService for CoreAdmin {
             ok,
             detail,
         };
+        let (is_up, is_log_open) = (self.node.is_up(), self.node.is_message_log_open());
         let mut checks = vec![
             check(
                 "joined",
@@ -361,17 +362,24 @@ impl AdminService for CoreAdmin {
                 ),
             ),
             // Passes once the cluster has registered this node's latest restart or rejoin.
-            check("announced", self.node.is_up(), None),
+            check(
+                "announced",
+                is_up,
+                (!is_up).then(|| String::from("the cluster has not registered this node's start")),
+            ),
             check(
                 "leader",
                 leader.is_some(),
-                leader.map(|leader| {
-                    self.node
-                        .member_name(leader)
-                        .unwrap_or_else(|| leader.to_string())
+                Some(match leader {
+                    Some(id) => self.node.member_name(id).unwrap_or_else(|| id.to_string()),
+                    None => String::from("no leader is reachable, or the cores have no quorum"),
                 }),
             ),
-            check("message log", self.node.is_message_log_open(), None),
+            check(
+                "message log",
+                is_log_open,
+                (!is_log_open).then(|| String::from("not open yet")),
+            ),
         ];
         if self.config.node.roles.is_replicant() {
             let deadline = self.node.lease_deadline();

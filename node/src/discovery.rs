@@ -150,7 +150,7 @@ fn describe_status(status: &SearchStatus) -> String {
         (None, Some(addresses)) => {
             let elapsed_s = status.since_last_success.unwrap_or_default().as_secs();
             format!(
-                "{strategy} found {} address(es) {elapsed_s}s ago",
+                "strategy {strategy} found {} address(es) {elapsed_s}s ago",
                 addresses.len()
             )
         }

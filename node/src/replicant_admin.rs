@@ -87,7 +87,9 @@ pub(crate) fn lease_check(remaining: Option<Duration>) -> HealthCheck {
         ok: remaining.is_some_and(|remaining| !remaining.is_zero()),
         detail: Some(match remaining {
             None => String::from("not acquired since starting or rejoining"),
-            Some(remaining) if remaining.is_zero() => String::from("expired"),
+            Some(remaining) if remaining.is_zero() => {
+                String::from("expired; no leader has renewed it")
+            }
             Some(remaining) => format!("{:.1}s remaining", remaining.as_secs_f64()),
         }),
     }
@@ -235,7 +237,7 @@ impl AdminService for ReplicantAdmin {
             check(
                 "view",
                 lag <= 2_000,
-                format!("{lag} entries behind its core"),
+                format!("this node's copy of the cluster state is {lag} entries behind"),
             ),
             lease_check(lease),
             check(

@@ -303,6 +303,12 @@ impl Inner {
         upstream_revision.saturating_sub(self.applied.borrow().get())
     }
 
+    /// Returns the name of `node` for log messages, if the view lists it.
+    pub(crate) fn node_name(&self, node: NodeId) -> Option<String> {
+        let replica = self.replica();
+        Some(replica.as_ref()?.view().member(node)?.name.to_string())
+    }
+
     /// Recomputes the readiness and logs any change.
     pub(crate) fn update_readiness(&self) {
         let inputs = ReadinessInputs {
@@ -317,8 +323,9 @@ impl Inner {
             let changed = next != *readiness;
             match next {
                 Readiness::Fenced if changed => tracing::warn!(
-                    "fenced: lease expired or resync pending; acknowledging nothing until \
-                     the lease is renewed and the node has caught up"
+                    from = ?readiness, to = ?next,
+                    "node fenced: it has no valid lease or is out of sync with the cores; \
+                     publishes are not acknowledged until it recovers"
                 ),
                 _ if changed => {
                     tracing::info!(from = ?readiness, to = ?next, "readiness changed");

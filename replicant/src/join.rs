@@ -63,7 +63,7 @@ pub(crate) async fn join(inner: &Inner) -> Membership {
         // Log each distinct error once, not on every attempt.
         if logged_errors.len() < MAX_LOGGED_ERRORS && logged_errors.insert(error.to_string()) {
             match error.is_transient() {
-                true => tracing::info!(%error, "waiting to join the cluster"),
+                true => tracing::info!(reason = %error, "waiting to join the cluster"),
                 false => tracing::warn!(%error, "failed to join the cluster; retrying"),
             }
         }

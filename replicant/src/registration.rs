@@ -52,7 +52,7 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
             return std::future::pending().await;
         }
         tracing::warn!(
-            old = %inner.origin().incarnation,
+            old_incarnation = %inner.origin().incarnation,
             "lease expired; rejoining with a new incarnation"
         );
         inner.is_synced.send_replace(false);

@@ -104,7 +104,10 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
             }
             Some(Interruption::UpstreamFailed(reason)) => {
                 match failures {
-                    0 => tracing::info!(%core, reason, "lost the upstream core; switching cores"),
+                    0 => tracing::info!(
+                        core = inner.node_name(core), core_id = %core, reason,
+                        "lost the upstream core; looking for another"
+                    ),
                     _ => tracing::debug!(%core, reason, "core unavailable; trying the next"),
                 }
                 failures += 1;

@@ -80,7 +80,7 @@ pub(super) fn size_in(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<Byt
         }
         let [min, max] = [range.start(), range.end()].map(|bytes| ByteSize::new(*bytes));
         Err(Problem::new(match *range.end() {
-            u64::MAX => format!("{size} is less than {min}"),
+            u64::MAX => format!("{size} is less than the minimum of {min}"),
             _ => format!("{size} is not between {min} and {max}"),
         }))
     }

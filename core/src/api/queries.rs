@@ -67,7 +67,7 @@ pub enum QueryError {
          still be created"
     )]
     TokenOutcomeUnknown { id: TokenId },
-    #[error("no CA rotation is in progress: there is one certificate authority")]
+    #[error("no CA rotation is in progress")]
     NoRotation,
     #[error("this node uses a certificate from an external CA, which the cluster cannot rotate")]
     ExternalCa,

@@ -185,7 +185,8 @@ pub(crate) async fn run(
     });
     match update.await {
         Ok(()) => tracing::info!(
-            cluster = %membership.cluster_name, cluster_id = %membership.cluster, "formed a cluster"
+            cluster = %membership.cluster_name, cluster_id = %membership.cluster,
+            "formed a cluster with this node as its only member"
         ),
         Err(error) => inner.fail(error.to_string()),
     }

@@ -63,7 +63,7 @@ pub(crate) async fn run(active: Arc<ActiveMember>) {
                     voters,
                     quorum = voters / 2 + 1,
                     term,
-                    "no leader with a quorum; this node cannot commit changes until a majority of \
+                    "cannot reach a leader; this node cannot commit changes until a majority of \
                      voters is reachable (check `quorate cluster status`)"
                 );
             }

@@ -32,7 +32,7 @@ pub(super) enum ClientCommand {
 pub(super) enum SessionCommand {
     /// List persistent sessions
     List {
-        /// Sort by lag, sessions with a backlog first; these are the next to lose messages
+        /// Sort by lag, sessions with a backlog first; these lose messages first (one page only)
         #[arg(long, alias = "neediest", conflicts_with = "from")]
         by_backlog: bool,
         #[command(flatten)]
@@ -76,7 +76,7 @@ pub(super) enum BanCommand {
     Add {
         /// What to ban: client:ID, user:NAME (an authenticated user) or address:IP
         subject: String,
-        /// Duration of the ban, such as 30m, 24h or 7d [default: until removed]
+        /// Duration of the ban, such as 30m, 24h or 7d; at most 366d [default: until removed]
         #[arg(long = "for", value_name = "TIME", allow_hyphen_values = true)]
         ttl: Option<Ttl>,
         /// Reason, shown by `quorate ban list`

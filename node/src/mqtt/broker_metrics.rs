@@ -30,7 +30,11 @@ impl BrokerMetricsHandle {
         Some(HealthCheck {
             name: String::from("serving"),
             ok: !is_draining,
-            detail: is_draining.then(|| String::from("this node is shutting down")),
+            detail: Some(String::from(if is_draining {
+                "this node is shutting down"
+            } else {
+                "the MQTT broker is running"
+            })),
         })
     }
 

@@ -44,7 +44,7 @@ fn rotation_waits_for_a_core_that_is_down() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);
     let output = cluster.nodes[0].run_cli(&FINISH_ROTATION);
-    let error = ["there is one certificate authority"];
+    let error = ["no CA rotation is in progress"];
     assert_refused(
         &output,
         EXIT_NOT_ALLOWED,

@@ -73,7 +73,7 @@ fn node_without_matching_cookie_is_refused() {
         assert_standalone(target);
     }
     let output = join_without_token(&cookieless, &target);
-    let error = ["a token is needed, or a cookie"];
+    let error = ["a join token is required"];
     assert_refused(
         &output,
         EXIT_USAGE,

@@ -76,7 +76,7 @@ pub struct AdmissionGrant {
 /// Why an attempt to join through a core failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
-    #[error("a token is needed, or a cookie in the configuration of both nodes")]
+    #[error("a join token is required, unless both nodes have the same node.cookie")]
     NoProof,
     #[error("{0}")]
     Token(#[from] TokenError),

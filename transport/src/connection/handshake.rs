@@ -2,7 +2,7 @@
 //! messages on the first stream, and each checks the other's against its certificate and the peer
 //! directory.
 
-use quinn::ConnectionError;
+use quinn::{ConnectionError, TransportErrorCode};
 use quorate_model::ids::NodeId;
 use rustls::pki_types::CertificateDer;
 
@@ -24,7 +24,10 @@ pub(crate) enum HandshakeError {
     RefusedByPeer(Refusal),
     #[error("its certificate was not issued by a CA of this cluster")]
     UnknownCa,
-    #[error("it does not trust this node's certificate: issued by another CA, or expired")]
+    #[error(
+        "the peer does not trust this node's certificate (issued by another CA, or expired); \
+         this is expected briefly while a node joins"
+    )]
     NotTrustedByPeer,
     #[error("its certificate has expired, or a clock is wrong")]
     CertificateExpired,
@@ -173,14 +176,24 @@ impl From<ConnectionError> for HandshakeError {
                     Self::UnknownCa
                 }
                 CERTIFICATE_EXPIRED => Self::CertificateExpired,
+                _ if local_error.code == TransportErrorCode::PROTOCOL_VIOLATION => {
+                    let reason = &local_error.reason;
+                    Self::Connection(format!("the peer sent an invalid QUIC packet: {reason}"))
+                }
                 _ => Self::Connection(error.to_string()),
             },
             // The peer rejected this node's certificate.
             ConnectionError::ConnectionClosed(peer_close) => match u64::from(peer_close.error_code)
             {
                 BAD_CERTIFICATE..=UNKNOWN_CA | DECRYPT_ERROR => Self::NotTrustedByPeer,
+                _ if peer_close.error_code == TransportErrorCode::APPLICATION_ERROR => {
+                    Self::Connection(String::from("the peer abandoned the connection attempt"))
+                }
                 _ => Self::Connection(error.to_string()),
             },
+            ConnectionError::LocallyClosed => {
+                Self::Connection(String::from("this node closed the connection"))
+            }
             ConnectionError::TimedOut => Self::Connection(String::from("connection timed out")),
             _ => Self::Connection(error.to_string()),
         }

@@ -68,11 +68,20 @@ impl RefusalLog {
     fn record(&self, kind: &str, from: &str, detail: &str) {
         self.count.fetch_add(1, Ordering::Relaxed);
         let (level, suppressed) = self.throttle(from, detail);
+        // The field is omitted unless the rate limit has hidden some lines.
+        let suppressed_lines = (suppressed > 0).then_some(suppressed);
         match level {
             LogLevel::Debug => tracing::debug!(from, detail, "peer {kind} rejected"),
-            LogLevel::Info => tracing::info!(from, detail, suppressed, "peer {kind} rejected"),
+            LogLevel::Info => {
+                tracing::info!(from, detail, suppressed_lines, "peer {kind} rejected")
+            }
             LogLevel::Warning => {
-                tracing::warn!(from, detail, suppressed, "peer {kind} rejected repeatedly");
+                tracing::warn!(
+                    from,
+                    detail,
+                    suppressed_lines,
+                    "peer {kind} rejected repeatedly"
+                );
             }
         }
     }

@@ -18,7 +18,7 @@ pub enum TokenRefusal {
 create a new one"
     )]
     Unknown,
-    #[error("the token is for the role {role} but the node has {roles}; create one for that role")]
+    #[error("the token is for the role {role} but node.roles is {roles}; create a matching token")]
     WrongRole { role: TokenRole, roles: Roles },
     #[error("the token expired at {}; create a new one", .at.rfc3339())]
     Expired { at: Timestamp },
@@ -142,8 +142,8 @@ mod tests {
         };
         assert_eq!(
             wrong_role.to_string(),
-            "the token is for the role replicant but the node has core,replicant; \
-create one for that role"
+            "the token is for the role replicant but node.roles is core,replicant; \
+             create a matching token"
         );
     }
 }

@@ -12,8 +12,7 @@ use super::Secret;
 pub struct JoinRequest {
     /// A core of the cluster to join, as `name@host` or `name@host:port`.
     pub core: String,
-    /// Join token created on that cluster. Not needed if the nodes share a secret (`node.cookie`)
-    /// or an external CA.
+    /// Join token created on that cluster. Not needed if the nodes share a secret (`node.cookie`).
     #[schema(value_type = Option<String>)]
     pub token: Option<Secret>,
     /// Allow the join to discard data that this node stored as a single-node cluster.

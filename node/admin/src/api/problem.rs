@@ -18,7 +18,7 @@ pub struct Problem {
     pub code: Code,
 }
 
-/// Category of an error. Each maps to one CLI exit code and one HTTP status.
+/// Category of an error. Each maps to one CLI exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {

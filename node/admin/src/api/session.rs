@@ -31,8 +31,7 @@ pub struct PersistentSessionInfo {
     /// Number of messages in the message log after the session's cursors, including those that do
     /// not match its subscriptions.
     pub lag: u64,
-    /// The unconsumed messages that match its subscriptions; null for a group, or if they were not
-    /// counted.
+    /// The unconsumed messages that match its subscriptions; null if they were not counted.
     pub backlog: Option<BacklogInfo>,
     /// Number of subscriptions.
     pub subscriptions: u64,

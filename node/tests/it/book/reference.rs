@@ -149,19 +149,25 @@ struct MetricDescription {
     roles: Vec<&'static str>,
 }
 
-#[test]
-fn metrics_page_is_up_to_date() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = TwoTierCluster::start(dir.path(), 1, 1);
-    let core_metrics = wait_until("the core has opened its message log", || {
-        let text = response_body(&cluster.cores.nodes[0], "/metrics");
-        if text.contains("{shard=") {
+/// Returns the node's metrics as soon as they contain `expected`.
+fn wait_for_metrics(node: &Node, expected: &str) -> String {
+    wait_until(&format!("the metrics contain {expected}"), || {
+        let text = response_body(node, "/metrics");
+        if text.contains(expected) {
             Ok(text)
         } else {
             Err(text)
         }
-    });
-    let replicant_metrics = response_body(&cluster.replicants[0].node, "/metrics");
+    })
+}
+
+#[test]
+fn metrics_page_is_up_to_date() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TwoTierCluster::start(dir.path(), 1, 1);
+    // The message log and the broker export their metrics only once they have started.
+    let core_metrics = wait_for_metrics(&cluster.cores.nodes[0], "{shard=");
+    let replicant_metrics = wait_for_metrics(&cluster.replicants[0].node, "quorate_connections");
 
     let mut metrics = BTreeMap::<&str, MetricDescription>::new();
     for (role, text) in [("core", &core_metrics), ("replicant", &replicant_metrics)] {
@@ -205,7 +211,8 @@ const API_INTRODUCTION: &str = "\
 
 Every node serves this API on `admin.sock` in its data directory and over HTTP on `admin.bind`. It
 has no authentication, so `admin.bind` must be a loopback address. Request and response bodies are
-JSON unless noted. The OpenAPI description is at `/api/v1/openapi.json`.
+JSON unless noted. Every POST needs `Content-Type: application/json`, even without a body. The
+OpenAPI description is at `/api/v1/openapi.json`.
 
 ```sh
 curl http://127.0.0.1:18083/api/v1/cluster/status
