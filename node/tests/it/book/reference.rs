@@ -74,18 +74,16 @@ fn configuration_page_is_up_to_date() {
             if !comment.is_empty() {
                 writeln!(page, "{}\n", comment.trim()).unwrap();
             }
-            page.push_str("| Key | Default | Description |\n| --- | --- | --- |\n");
+            page.push_str("| Key | Description |\n| --- | --- |\n");
         } else if let Some((key, value)) = line.split_once(" = ") {
             // In the example file, "Example;" marks a value that is not the default.
-            let (default, description) = if comment.contains("Example;") {
-                let example = format!("For example, `{value}`;");
-                (String::new(), comment.replace("Example;", &example))
+            assert!(!comment.is_empty(), "{key} has no comment");
+            let description = if comment.contains("Example;") {
+                comment.replace("Example;", &format!("For example, `{value}`;"))
             } else {
-                (format!("`{value}`"), comment.clone())
+                format!("{comment}<br>Default: `{value}`")
             };
-            assert!(!description.is_empty(), "{key} has no comment");
-            let description = table_cell(&description);
-            writeln!(page, "| `{key}` | {default} | {description} |").unwrap();
+            writeln!(page, "| `{key}` | {} |", table_cell(&description)).unwrap();
         } else if !line.is_empty() {
             write!(comment, " {line}").unwrap();
             continue;
@@ -137,8 +135,8 @@ Every node serves these metrics in the Prometheus text format at `/metrics` on `
 with both roles exports all of them except `quorate_replicant_*`. [Monitor](../guides/monitor.md)
 suggests alerts.
 
-| Metric | Type | Labels | Exported by | Description |
-| --- | --- | --- | --- | --- |
+| Metric, type and labels | Description |
+| --- | --- |
 ";
 
 #[derive(Default)]
@@ -170,7 +168,7 @@ fn metrics_page_is_up_to_date() {
     let replicant_metrics = wait_for_metrics(&cluster.replicants[0].node, "quorate_connections");
 
     let mut metrics = BTreeMap::<&str, MetricDescription>::new();
-    for (role, text) in [("core", &core_metrics), ("replicant", &replicant_metrics)] {
+    for (role, text) in [("cores", &core_metrics), ("replicants", &replicant_metrics)] {
         for line in text.lines() {
             if let Some(rest) = line.strip_prefix("# HELP ") {
                 let (name, help) = rest.split_once(' ').unwrap();
@@ -190,18 +188,10 @@ fn metrics_page_is_up_to_date() {
 
     let mut page = METRICS_INTRODUCTION.to_owned();
     for (name, metric) in metrics {
-        let MetricDescription {
-            help,
-            metric_type,
-            labels,
-            roles,
-        } = metric;
-        let (labels, roles) = (Vec::from_iter(labels).join(", "), roles.join(", "));
-        writeln!(
-            page,
-            "| `{name}` | {metric_type} | {labels} | {roles} | {help} |"
-        )
-        .unwrap();
+        let details = Vec::from_iter([metric.metric_type].into_iter().chain(metric.labels));
+        let (details, roles) = (details.join(", "), metric.roles.join(" and "));
+        let description = format!("{} Exported by {roles}.", metric.help);
+        writeln!(page, "| `{name}`<br>{details} | {description} |").unwrap();
     }
     check_page("metrics", &page);
 }
